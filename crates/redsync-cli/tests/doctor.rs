@@ -413,7 +413,11 @@ fn behind_a_proxy_it_says_what_it_cannot_see_and_nothing_false() {
         );
         assert_eq!(
             in_json(&machine).1,
-            ["note no_subscription", "note cautious"]
+            [
+                "note no_subscription",
+                "note cautious",
+                "note hidden_eviction"
+            ]
         );
     }
 }

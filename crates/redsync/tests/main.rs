@@ -124,6 +124,7 @@ mod servers {
     mod compatible_servers;
     mod evicting_servers;
     mod full_servers;
+    mod ledger_upkeep;
     mod old_servers;
     mod permissions;
 }

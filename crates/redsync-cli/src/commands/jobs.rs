@@ -7,6 +7,7 @@ use redsync::Error;
 use redsync::inspect::{Job, JobState, Search};
 use serde_json::{Value, json};
 
+use super::ls::report_omissions;
 use crate::cli::JobsArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report, print};
@@ -26,6 +27,7 @@ pub(crate) async fn jobs(
         mut found,
         unmatched,
         mut unreadable,
+        omissions,
     } = find(client, &args.patterns).await?;
     found.sort_by_key(|job| jobs::urgency(job.state(args.grace)));
 
@@ -44,6 +46,7 @@ pub(crate) async fn jobs(
         report.result(jobs::table(&found, args.grace), to_json)?;
     }
 
+    report_omissions(&omissions, report);
     for pattern in &unmatched {
         let problem = match pattern.as_str() {
             EVERYTHING => "there is no scheduled job".to_owned(),
@@ -85,6 +88,8 @@ struct Matches {
     unmatched: Vec<String>,
     /// An error for each job whose keys hold other data.
     unreadable: Vec<Error>,
+    /// Why jobs may be missing.
+    omissions: Vec<String>,
 }
 
 async fn find(client: &Client, patterns: &[String]) -> Result<Matches, Error> {
@@ -98,8 +103,12 @@ async fn find(client: &Client, patterns: &[String]) -> Result<Matches, Error> {
     let mut found = BTreeMap::new();
     let mut unmatched = Vec::new();
     let mut unreadable = Vec::new();
+    let mut omissions = Vec::new();
     for pattern in patterns {
-        let jobs = client.redsync.each_job(&Search::matching(pattern)?).await?;
+        let jobs = client
+            .redsync
+            .find_jobs(&Search::matching(pattern)?, &mut omissions)
+            .await?;
         if jobs.is_empty() {
             unmatched.push(pattern.clone());
         }
@@ -114,6 +123,7 @@ async fn find(client: &Client, patterns: &[String]) -> Result<Matches, Error> {
         found: found.into_values().collect(),
         unmatched,
         unreadable,
+        omissions,
     })
 }
 

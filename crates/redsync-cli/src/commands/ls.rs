@@ -71,6 +71,7 @@ pub(crate) async fn ls(client: &Client, args: &LsArgs, report: &Report) -> Resul
         report_summary(&listing, none.as_deref(), report);
     }
 
+    report_omissions(&listing.omissions, report);
     if has_quorum {
         return Ok(Exit::Success);
     }
@@ -107,6 +108,13 @@ async fn list_with_slots(client: &Client, search: &Search) -> Result<Listing, re
     listing.locks.sort_by(|a, b| a.name.cmp(&b.name));
     listing.locks.dedup_by(|a, b| a.name == b.name);
     Ok(listing)
+}
+
+/// Warns of each node that has left locks out.
+pub(super) fn report_omissions(omissions: &[String], report: &Report) {
+    for omission in omissions {
+        report.warning("cut", &format!("the list is incomplete: {omission}"));
+    }
 }
 
 /// Reports what concerns the whole list. `none` is the message for an empty list.
@@ -248,7 +256,7 @@ fn to_json(pattern: &str, asked: &[String], listing: &Listing) -> String {
     let failed = json!(failed);
     let pattern = json!(pattern);
     let asked = json!(asked);
-    let is_complete = !listing.is_cut;
+    let is_complete = !listing.is_cut && listing.omissions.is_empty();
 
     let mut text = format!(
         "{{\"pattern\":{pattern},\"asked\":{asked},\"complete\":{is_complete},\"failed\":{failed},\"locks\":["

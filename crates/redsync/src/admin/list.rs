@@ -4,13 +4,14 @@
 //! change hands during a scan. So if the nodes disagree on a holder, the client queries that lock
 //! again by name.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use tokio::task::JoinSet;
 
 use crate::admin::inspect::{LockState, agreed_fence};
 use crate::engine::Engine;
 use crate::error::{Error, NodeError};
+use crate::events;
 use crate::node::{Holder, Listed, Node, NodeFault, Remedy, Search};
 use crate::protocol::{Fence, LockName, Quorum};
 use crate::redsync::Redsync;
@@ -25,6 +26,9 @@ pub struct Listing {
     pub failures: Vec<NodeError>,
     /// True if there are more locks than [`Listing::MOST`], and the others are left out.
     pub is_cut: bool,
+    /// A message for each node that has left locks out, because the user lacks a permission to list
+    /// those whose keys were evicted. It ends with the remedy.
+    pub omissions: Vec<String>,
     quorum: Quorum,
 }
 
@@ -121,6 +125,7 @@ impl Redsync {
         };
         let mut failures = Vec::new();
         let mut is_cut = false;
+        let mut omissions = Vec::new();
         let mut finished = HashSet::new();
         while let Some(done) = scans.join_next().await {
             // A task that panicked does not return its node's index. The next loop reports that
@@ -129,10 +134,15 @@ impl Redsync {
             finished.insert(index);
 
             match found {
-                Ok((locks, is_complete)) => {
-                    is_cut |= !is_complete;
+                Ok(scan) => {
+                    is_cut |= !scan.is_finished;
+                    if let Some(omission) = scan.omission {
+                        let node = self.engine.node_name(index);
+                        events::incomplete_listing(&node, &omission);
+                        omissions.push(format!("{node}: {omission}"));
+                    }
                     votes.answered.push(index);
-                    for lock in locks {
+                    for lock in scan.locks.into_values() {
                         votes.add(index, lock);
                     }
                 }
@@ -160,6 +170,7 @@ impl Redsync {
             locks,
             failures,
             is_cut,
+            omissions,
             quorum: self.engine.quorum,
         })
     }
@@ -192,15 +203,25 @@ impl Redsync {
     }
 }
 
-/// Reads the locks of one node, page by page. The flag is false if the scan stopped early.
+/// The locks of one node.
+#[derive(Default)]
+struct Scan {
+    /// A node may list a lock twice. The last one counts.
+    locks: HashMap<LockName, Listed>,
+    /// False if the scan stopped early.
+    is_finished: bool,
+    omission: Option<String>,
+}
+
+/// Reads the locks of one node, page by page.
 async fn scan(
     index: usize,
     node: &dyn Node,
     engine: &Engine,
     search: &Search,
-) -> Result<(Vec<Listed>, bool), NodeError> {
+) -> Result<Scan, NodeError> {
     let (clock, timeout) = (&*engine.clock, engine.defaults.query_timeout);
-    let mut locks = Vec::new();
+    let mut scan = Scan::default();
     let mut cursor = String::new();
 
     for _ in 0..MAX_PAGES {
@@ -211,17 +232,21 @@ async fn scan(
             .ok_or_else(|| NodeError::timeout(index, node.to_string(), timeout))?
             .map_err(|source| NodeError::failed(node.to_string(), source))?;
 
-        locks.extend(page.locks);
+        let locks = page.locks.into_iter();
+        scan.locks
+            .extend(locks.map(|lock| (lock.name.clone(), lock)));
+        scan.omission = page.omission.or(scan.omission);
+        scan.is_finished = page.next.is_none();
         match page.next {
-            None => return Ok((locks, true)),
-            Some(_) if locks.len() > Listing::MOST => break,
+            None => break,
+            Some(_) if scan.locks.len() > Listing::MOST => break,
             // The cursor did not advance.
             Some(next) if next == cursor => break,
             Some(next) => cursor = next,
         }
     }
 
-    Ok((locks, false))
+    Ok(scan)
 }
 
 /// The most pages to read from one node: about 50 million keys.
@@ -236,7 +261,7 @@ struct Votes {
 }
 
 impl Votes {
-    /// Adds a node's lease. If a node lists a lock twice, the last one counts.
+    /// Adds a node's lease.
     fn add(&mut self, index: usize, lock: Listed) {
         // There may be many names, and most get a vote from each node, so allocate exactly that
         // much.
@@ -246,7 +271,6 @@ impl Votes {
             .entry(lock.name.clone())
             .or_insert_with(|| Vec::with_capacity(nodes));
 
-        on_nodes.retain(|(other, _)| *other != index);
         on_nodes.push((index, lock));
     }
 

@@ -64,12 +64,18 @@ pub struct Page {
     pub locks: Vec<Listed>,
     /// The cursor of the next page. Only the node interprets it. `None` after the last page.
     pub next: Option<String>,
+    /// Says which locks the node cannot list, and how to mend that.
+    pub(crate) omission: Option<String>,
 }
 
 impl Page {
     /// Creates a page with these locks. The next page begins at `next`.
     pub const fn new(locks: Vec<Listed>, next: Option<String>) -> Self {
-        Self { locks, next }
+        Self {
+            locks,
+            next,
+            omission: None,
+        }
     }
 }
 

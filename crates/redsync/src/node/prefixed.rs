@@ -124,7 +124,11 @@ impl Prefixed {
             pattern: pattern.map_err(|invalid| refused(&invalid))?,
             ..search.clone()
         };
-        let Page { locks, next } = self.node.list(&key_search, from).await?;
+        let Page {
+            locks,
+            next,
+            omission,
+        } = self.node.list(&key_search, from).await?;
 
         // The pattern for keys may match more than the caller's pattern, so filter again.
         let unprefix = |lock: Listed| {
@@ -144,10 +148,11 @@ impl Prefixed {
             None => (pass == PLAIN && may_match_semaphores).then(|| SEMAPHORES.to_owned()),
         };
 
-        Ok(Page::new(
-            locks.into_iter().filter_map(unprefix).collect(),
+        Ok(Page {
+            locks: locks.into_iter().filter_map(unprefix).collect(),
             next,
-        ))
+            omission,
+        })
     }
 }
 

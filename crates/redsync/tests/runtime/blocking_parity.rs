@@ -14,6 +14,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "Redsync::builder",
         "both interfaces use one builder: `blocking::Redsync::build` takes it",
     ),
+    ("Redsync::find_jobs", "it is hidden, and serves the command"),
     ("Redsync::health", "it is hidden, and serves the command"),
     (
         "Redsync::default_pause",

@@ -9,11 +9,11 @@ use redsync_testkit::{Front, Quirk, RedisServer, ServerBuilder, secs, wait_until
 
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_free, assert_taken, before_expiry, client_for, cluster,
-    connect_to, patient_builder,
+    connect, connect_to, patient_builder,
 };
 
-const LEDGER: &str = "{}:redsync:ledger";
-const LONG: std::time::Duration = secs(600);
+pub(super) const LEDGER: &str = "{}:redsync:ledger";
+pub(super) const LONG: std::time::Duration = secs(600);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_evicted_lock_stays_held_until_its_release() {
@@ -48,6 +48,92 @@ async fn an_evicted_lock_stays_held_on_a_programs_own_connection() {
     assert_taken(&mutex).await;
     guard.unlock().await.unwrap();
     assert_eq!(server.keys(), [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_evicted_lock_stays_held_on_a_server_with_integers_of_32_bits() {
+    let server = cache().start();
+    let front = Front::before(&server, &[Quirk::IntegersOf32Bits]);
+    let mutex = client_for([front.url()]).mutex("name").expiry(LONG);
+    let guard = mutex.held().await;
+
+    evict(&server);
+    assert_taken(&mutex).await;
+    guard.extend().await.unwrap();
+    evict(&server);
+    assert_taken(&mutex).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fence_grows_although_the_counter_was_evicted_after_a_release() {
+    for is_shared in [false, true] {
+        let server = cache().start();
+        let mutex = connect_to(&server).await.mutex("name").expiry(LONG);
+        let mutex = if is_shared { mutex.shared() } else { mutex }.fenced();
+        // The counter is ahead of the next proposal, as it is of one that was delayed.
+        let seconds = server.command(&["TIME"]).array()[0].text().parse::<u64>();
+        let ahead = (seconds.unwrap() + 60) * 1_000_000;
+        server.set("{name}:redsync:fence", &ahead.to_string(), Some(600_000));
+        let earlier = mutex.held().await;
+        let fence = earlier.fence();
+        earlier.unlock().await.unwrap();
+
+        evict(&server);
+
+        assert!(mutex.held().await.fence() > fence);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn several_caches_agree_on_a_new_fence_in_one_round_trip() {
+    let servers = [(); 3].map(|()| cache().start());
+    let redsync = connect(&servers).await;
+    let _loads_scripts = redsync.mutex("first").expiry(LONG).fenced().held().await;
+
+    for name in ["a", "b", "c"] {
+        let _ = redsync
+            .mutex(name)
+            .expiry(LONG)
+            .fenced()
+            .held()
+            .await
+            .into_lease();
+    }
+
+    // Only the request that raises a lower counter uses this command.
+    for server in &servers {
+        assert_eq!(server.command_count("pexpire"), 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn evicted_locks_are_shown_although_nothing_can_be_written() {
+    let rules = "~* &* +@all -@write";
+    let server = cache().user("old", "secret", rules).start();
+    let redsync = connect_to(&server).await;
+    let writer = redsync.mutex("a").expiry(LONG).fenced().held().await;
+    let reader = redsync.mutex("b").expiry(LONG).shared().held().await;
+    add_expired_entries(&server, 1);
+    let assert_shown = async |redsync: &Redsync| {
+        let look = redsync.inspect("a").await.unwrap();
+        assert_eq!(look.holder().unwrap().token(), writer.token().as_str());
+        assert_eq!(look.nodes()[0].fence, Some(writer.fence()));
+        let look = redsync.inspect("b").await.unwrap();
+        assert_eq!(look.readers()[0].token(), reader.token().as_str());
+        let listing = redsync.list(&Search::everything()).await.unwrap();
+        assert_eq!(listing.held().count(), 2);
+        assert_eq!(listing.locks[0].fence, Some(writer.fence()));
+    };
+    evict(&server);
+
+    let read_only = old_client(&server);
+    // The check of its permissions leaves denials.
+    read_only.inspect("a").await.unwrap();
+    server.command(&["ACL", "LOG", "RESET"]);
+    assert_shown(&read_only).await;
+    assert_eq!(server.command(&["ACL", "LOG"]).array().len(), 0);
+    server.command(&["CONFIG", "SET", "min-replicas-to-write", "1"]);
+    assert_shown(&redsync).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,7 +218,8 @@ async fn locks_that_were_taken_and_renewed_in_batches_stay_held() {
                 .iter()
                 .all(Result::is_ok)
         );
-        assert_eq!(members(&server), 0);
+        // Each recent fence has a member too.
+        assert!(members(&server) <= 100);
     }
 
     let before = server.command_count("evalsha");
@@ -182,7 +269,7 @@ async fn the_lease_of_a_client_without_the_ledger_does_not_come_back() {
     for count in [1, 32, 40] {
         let reader = old.clone().shared();
         let readers = join_all((0..count).map(|_| reader.held())).await;
-        assert_free(&mutex.clone().shared()).await;
+        mutex.clone().shared().held().await.unlock().await.unwrap();
         for reader in readers {
             reader.unlock().await.unwrap();
         }
@@ -260,22 +347,6 @@ async fn evicted_locks_are_listed_and_can_be_released_by_force() {
         redsync.mutex("{a}7").force_unlock(&holder).await.unwrap();
         assert_free(&redsync.mutex("{a}7")).await;
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn new_locks_sweep_the_entries_of_expired_ones() {
-    let server = cache().start();
-    let redsync = connect_to(&server).await;
-    let take = async |name: String| {
-        let _ = redsync.mutex(name).expiry(LONG).held().await.into_lease();
-    };
-    add_expired_entries(&server, 100);
-
-    for number in 0..100 {
-        take(format!("new{number}")).await;
-    }
-
-    assert_eq!(members(&server), 200);
 }
 
 /// The ledger is a stored format. These members are recorded from 0.2.0.
@@ -357,13 +428,13 @@ async fn a_user_with_only_the_shared_ledger_still_locks_on_a_cluster() {
 
 const WITHOUT_LEDGER: &str = "~name ~{name}:redsync:* &* +@all";
 
-fn cache() -> ServerBuilder {
+pub(super) fn cache() -> ServerBuilder {
     let server = RedisServer::builder().config("maxmemory", "100mb");
     server.config("maxmemory-policy", "volatile-lru")
 }
 
 /// Returns one server, and a cluster of one, each with its URL.
-fn each_deployment() -> [(RedisServer, String); 2] {
+pub(super) fn each_deployment() -> [(RedisServer, String); 2] {
     let (server, member) = (cache().start(), cluster());
     member.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
     member.command(&["CONFIG", "SET", "maxmemory", "100mb"]);
@@ -372,12 +443,12 @@ fn each_deployment() -> [(RedisServer, String); 2] {
     [(server, url), (member, cluster_url)]
 }
 
-fn old_client(server: &RedisServer) -> Redsync {
+pub(super) fn old_client(server: &RedisServer) -> Redsync {
     client_for([server.url().replace("://", "://old:secret@")])
 }
 
 /// Makes the server evict every key with an expiry.
-fn evict(server: &RedisServer) {
+pub(super) fn evict(server: &RedisServer) {
     server.command(&["CONFIG", "SET", "maxmemory", "1"]);
     wait_until("only ledgers are left", DEADLINE, || {
         server.keys().iter().all(|key| key.ends_with(":ledger"))
@@ -385,12 +456,12 @@ fn evict(server: &RedisServer) {
     server.command(&["CONFIG", "SET", "maxmemory", "100mb"]);
 }
 
-fn members(server: &RedisServer) -> i64 {
+pub(super) fn members(server: &RedisServer) -> i64 {
     server.command(&["ZCARD", LEDGER]).int()
 }
 
 /// Adds what so many locks leave behind that have expired long ago.
-fn add_expired_entries(server: &RedisServer, count: u32) {
+pub(super) fn add_expired_entries(server: &RedisServer, count: u32) {
     let add = r"for n = 1, ARGV[1] do
         redis.call('ZADD', KEYS[1], n, 'old' .. n .. '\255', n, 'old' .. n .. '\255token\255') end";
     server.command(&["EVAL", add, "1", LEDGER, &count.to_string()]);

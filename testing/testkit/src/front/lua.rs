@@ -24,6 +24,11 @@ pub(super) fn prelude(quirks: &[Quirk]) -> Option<String> {
                 "local table, unpack = setmetatable({unpack = unpack}, {__index = table}), nil\n"
                     .to_owned()
             }
+            Quirk::IntegersOf32Bits => "local whole = string\n\
+                 local string = setmetatable({format = function(form, number)\n\
+                 return whole.format(form, form == '%d' and number >= 2 ^ 31 and -2 ^ 31 or number)\n\
+                 end}, {__index = whole})\n"
+                .to_owned(),
             _ => return None,
         })
     };

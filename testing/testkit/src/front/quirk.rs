@@ -57,6 +57,8 @@ pub enum Quirk {
     ScoresAsNumbers,
     /// Scripts have `table.unpack` and no `unpack`, as in Lua 5.4. Its integers are not imitated.
     NoGlobalUnpack,
+    /// In scripts, `%d` has 32 bits, as in a 32-bit build of Redis.
+    IntegersOf32Bits,
     /// Refuses all scripts.
     LuaOff,
     /// Sends a channel's messages as plain arrays, also after `HELLO 3`.

@@ -82,6 +82,17 @@ impl Redsync {
     ///
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn each_job(&self, search: &Search) -> Result<Vec<Result<Job, Error>>, Error> {
+        self.find_jobs(search, &mut Vec::new()).await
+    }
+
+    /// Does what [`each_job`](Self::each_job) does, and sets `omissions` to
+    /// [those](Listing::omissions) of its scan. Only the `redsync` command uses this.
+    #[doc(hidden)]
+    pub async fn find_jobs(
+        &self,
+        search: &Search,
+        omissions: &mut Vec<String>,
+    ) -> Result<Vec<Result<Job, Error>>, Error> {
         let pattern = search.pattern.as_str();
         if !pattern.contains(['*', '?', '[', '\\']) {
             return self.read_named_job(pattern).await;
@@ -116,6 +127,7 @@ impl Redsync {
                 .into());
         }
 
+        omissions.clone_from(&listing.omissions);
         let names = listing
             .locks
             .iter()

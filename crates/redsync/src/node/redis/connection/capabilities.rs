@@ -31,8 +31,6 @@ pub(crate) struct Capabilities {
     pub(crate) has_pushes: bool,
     /// True if the server does not know SCRIPT. The client then sends each script's source.
     pub(crate) needs_sources: bool,
-    /// True if the connection has followed the server's scripts to database 0; see `databases`.
-    pub(crate) has_left_database: bool,
     /// True if the server's scripts ignore `min-replicas-to-write`; see `lax_servers`.
     pub(crate) has_lax_scripts: bool,
     /// True if the scripts ignore `min-replicas-to-write` and the server has it set. Batches and
@@ -113,7 +111,6 @@ impl Capabilities {
             handshake: HandshakeMode::Full,
             flaws: 0,
             needs_sources: false,
-            has_left_database: false,
             has_lax_scripts: lax.is_some(),
             checks_each_grant: lax.is_some_and(|it| it.needs_replicas),
             was_replica: AtomicBool::new(false),

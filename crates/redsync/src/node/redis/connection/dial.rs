@@ -19,6 +19,7 @@ use super::capabilities::Capabilities;
 use super::databases::follow_scripts;
 use super::epoch::{EpochSource, PrimaryEpoch};
 use super::forgetting::{Evidence, ServerWatch};
+use super::greeting::Greeting;
 use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
 use super::membership::Membership;
 use super::open::{Connection, Preloaded};
@@ -27,23 +28,20 @@ use super::reconnecting::SentinelWatch;
 use super::sentinel::Sentinels;
 use super::subscriptions::SubscriptionHistory;
 use crate::clock::node::TimerInstant;
-use crate::node::fault::is_transient;
 use crate::node::latency::LatencyEstimate;
-use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Target};
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::config::lookups::{LOOKUP_TIMEOUT, Lookups};
-use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::client::Command;
 use crate::node::redis::dialect::faults::{
-    UNDER_SENTINEL, disconnect_before_use, is_denial, is_for_subscriptions_only, no_scripts,
-    scripts_denied, unless_transient,
+    UNDER_SENTINEL, disconnect_before_use, is_for_subscriptions_only,
 };
 use crate::node::redis::dialect::info::{self, ServerInfo};
 use crate::node::redis::dialect::keys::Key;
 use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::pushes::Pushes;
+use crate::node::redis::dialect::scripts;
 use crate::node::redis::dialect::slots::HostAndPort;
-use crate::node::redis::dialect::{replies, scripts};
 use crate::node::redis::wire::Value;
 use crate::node::{CONNECT_TIMEOUT, NodeFault};
 use crate::runtime::cold::Cold;
@@ -96,7 +94,7 @@ pub(super) struct Dialled {
     pub(super) primary_address: Option<SocketAddr>,
 }
 
-/// A connection whose server has answered the [`greeting`].
+/// A connection whose server has answered the [`Greeting`].
 struct Greeted {
     established: Established,
     capabilities: Capabilities,
@@ -328,6 +326,8 @@ impl Dialler {
             // Not at the first request: a hung server reads few bytes from a client that has exited.
             connection.preload(Preloaded::Acquire);
             connection.preload(Preloaded::Release);
+        } else if connection.capabilities.ledger == Ledger::Expired {
+            connection.sweep_ledger();
         }
 
         Ok(Dialled {
@@ -402,7 +402,7 @@ impl Dialler {
         }
     }
 
-    /// Connects, logs in, and sends the [`greeting`].
+    /// Connects, logs in, and sends the [`Greeting`].
     #[inline(never)]
     fn greet<'a>(
         &'a self,
@@ -416,7 +416,7 @@ impl Dialler {
                 addresses,
                 login: &self.address.login,
                 account: &self.address.account,
-                commands: &greeting(),
+                commands: &Greeting::commands(),
                 fallback: Some(&scripts::PROBE.by_source(&[PROBE_KEY])),
                 better_than,
                 on_connected: &|| self.is_connected.store(true, Ordering::Relaxed),
@@ -435,7 +435,7 @@ impl Dialler {
         })
     }
 
-    /// Reads the replies to the [`greeting`], and tests the server's scripts if those leave a doubt.
+    /// Reads the replies to the [`Greeting`], and tests the server's scripts if those leave a doubt.
     async fn read_greeting(
         &self,
         mut established: Established,
@@ -445,22 +445,17 @@ impl Dialler {
         let account = &self.address.account;
         let (open, mode) = (&mut established.open, established.mode);
 
-        let mut answers = std::mem::take(&mut established.answers).into_iter();
-        let mut info = [const { String::new() }; 3];
-        let mut stats = String::new();
+        let greeting = Greeting::read(std::mem::take(&mut established.answers), mode, account)?;
+        let [server, replication, _] = &greeting.info;
         if mode == HandshakeMode::KeysOnly {
             open.wire.refuse_commands_without_keys();
-        } else {
-            for (text, answer) in info.iter_mut().chain([&mut stats]).zip(&mut answers) {
-                *text = replies::text(Reply::read(answer, account))?;
-            }
         }
-        if let Some(fault) = info::no_store(&info[0]) {
+        if let Some(fault) = info::no_store(server) {
             return Err(fault);
         }
 
-        let mut server_info = ServerInfo::read(&info, TimerInstant::now())
-            .map(|info| info.with_command_stats(&stats));
+        let mut server_info = ServerInfo::read(&greeting.info, TimerInstant::now())
+            .map(|info| info.with_command_stats(&greeting.command_stats));
         if let (Some(membership), Some(server_info)) = (&self.membership, &server_info) {
             membership.refuse_standalone(server_info, endpoint)?;
         }
@@ -468,19 +463,10 @@ impl Dialler {
         let mut capabilities =
             Capabilities::from_replies(established.hello.as_ref(), server_info.as_ref());
         capabilities.handshake = mode;
-        capabilities.needs_sources = check_scripts(open, mode, answers.next(), account).await?;
-        let mut optional = || Reply::read(answers.next()?, account).ok();
-        let statistics = replies::text(Ok(optional().unwrap_or(Reply::Nil)))?;
-        let (known, mut answer) = (server_info.as_ref(), optional());
-        if answer.is_none()
-            && mode != HandshakeMode::KeysOnly
-            && let Some(question) = Ledger::second_question(known, &statistics)
-        {
-            let reply = open.request(&question).await;
-            let reply = reply.map_err(|error| disconnect_before_use(&error))?;
-            answer = Reply::read(unless_transient(reply, account)?, account).ok();
-        }
-        let ledger = Ledger::choose(known, capabilities.is_cluster, &statistics, answer.as_ref());
+        capabilities.needs_sources = greeting.check_scripts(open, account).await?;
+        let ledger = greeting
+            .ledger(open, capabilities.is_cluster, account)
+            .await?;
         capabilities.set_ledger(ledger);
         if let Some(info) = &mut server_info {
             let warning = info.eviction_warning(ledger, &account.acl_user());
@@ -488,7 +474,7 @@ impl Dialler {
         }
 
         let product = server_info.as_ref().map(|server_info| server_info.product);
-        capabilities.has_left_database = follow_scripts(open, product, account).await?;
+        follow_scripts(open, product, account).await?;
         let is_replica = server_info.as_ref().is_some_and(ServerInfo::is_replica);
         if let Some(server_info) = &server_info
             && is_replica
@@ -506,9 +492,9 @@ impl Dialler {
             established,
             capabilities,
             server_info,
-            statistics,
             address,
-            grants_no_locks: is_replica && (!may_use_replica || info::is_read_only(&info[1])),
+            grants_no_locks: is_replica && (!may_use_replica || info::is_read_only(replication)),
+            statistics: greeting.statistics,
         })
     }
 
@@ -588,67 +574,5 @@ impl Dialler {
     }
 }
 
-/// Fails if the server runs no scripts, because it would grant a lease and never release it.
-/// Returns true if it needs the source of each script.
-///
-/// `last_reply` answers `SCRIPT LOAD`, or with [`HandshakeMode::KeysOnly`] the no-op script.
-async fn check_scripts(
-    open: &mut RawConnection,
-    mode: HandshakeMode,
-    last_reply: Option<Value>,
-    account: &Account,
-) -> Result<bool, NodeFault> {
-    let broken = |error| disconnect_before_use(&error);
-    let (refusal, needs_sources) = match last_reply {
-        Some(reply) if mode == HandshakeMode::KeysOnly => (no_scripts(&reply, account), true),
-        Some(Value::Error(error)) if !is_denial(error.code(), error.details()) => {
-            let reply = open.request(&scripts::PROBE.by_source(&[PROBE_KEY])).await;
-            (
-                no_scripts(&reply.map_err(broken)?, account),
-                !is_transient(error.code()),
-            )
-        }
-        // The permissions of a named user are checked before its first grant.
-        Some(Value::Error(_)) if !account.names_a_user() => {
-            // By its hash, because `EVALSHA` is enough if another user has loaded the scripts.
-            let reply = open.request(&scripts::PROBE.by_hash(&[PROBE_KEY])).await;
-            (scripts_denied(&reply.map_err(broken)?, account), false)
-        }
-        _ => (None, false),
-    };
-    refusal.map_or(Ok(needs_sources), Err)
-}
-
 /// A key that never exists.
 pub(super) const PROBE_KEY: Key<'_> = ["{}:redsync:none", "", ""];
-
-/// Returns the commands of the handshake. They fit into the ten segments that TCP sends before it
-/// waits for a reply.
-fn greeting() -> [Command; 7] {
-    let [server, replication, memory] = ServerInfo::commands();
-    // A process that is exiting has no time for a second round trip after NOSCRIPT.
-    let release = scripts::RELEASE.load();
-    [
-        server,
-        replication,
-        memory,
-        ServerInfo::command_stats(),
-        release,
-        Command::new("INFO").arg("stats"),
-        Ledger::question(),
-    ]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_greeting_fits_the_first_window_of_tcp_and_the_limits_before_a_login() {
-        let words = greeting().map(|command| command.parts().map(<[u8]>::len).collect::<Vec<_>>());
-
-        assert!(words.iter().all(|command| command.len() <= 10));
-        // Leaves room for the framing, the login and TLS.
-        assert!(words.iter().flatten().sum::<usize>() <= 12_000);
-    }
-}

@@ -1,6 +1,6 @@
 //! Keeps a connection to one server open, and sends requests on it.
 //!
-//! `dial` opens a connection by way of `stream` and `handshake`, after `sentinel` and `discovery`
+//! `dial` opens a connection by way of `stream`, `handshake` and `greeting`, after `sentinel` and `discovery`
 //! have found the primary. `open` holds it with its `capabilities`, `driver` serves it, and
 //! `reconnecting` replaces it when it breaks, or when `silence` says so. `requests` sends each
 //! request with its checks: `epoch`, `predecessor` and `promotion` for failovers, `replicas` for
@@ -18,6 +18,7 @@ mod driver;
 pub(crate) mod epoch;
 pub(crate) mod exchange;
 mod forgetting;
+mod greeting;
 pub(crate) mod handshake;
 pub(crate) mod lax_servers;
 pub(crate) mod membership;

@@ -15,6 +15,7 @@ use super::replicas::Rounds;
 use super::silence::{MissedWaits, Silence};
 use crate::clock::node::{CoarseInstant, TimerInstant};
 use crate::node::fault::is_transient;
+use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::pushes::Channels;
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::wire::{Multiplexer, Value};
@@ -111,9 +112,7 @@ impl Connection {
             Preloaded::Acquire => &scripts::ACQUIRE,
             Preloaded::Release => &scripts::RELEASE,
         };
-        let reply = self
-            .wire
-            .send(&self.capabilities.ledger.script(source).load());
+        let reply = self.wire.send(&self.capabilities.ledger.load(source));
         // Set after sending, so that no other thread's call overtakes the load.
         self.preloaded[script as usize].store(true, Ordering::Release);
 
@@ -123,6 +122,20 @@ impl Connection {
                 && let Some(connection) = weak.upgrade()
             {
                 connection.preloaded[script as usize].store(false, Ordering::Release);
+            }
+        });
+    }
+
+    /// Removes an [expired](Ledger::Expired) ledger in the background. The first step precedes the caller's
+    /// requests, so that a short-lived program takes it too.
+    pub(super) fn sweep_ledger(self: &Arc<Self>) {
+        let mut reply = self.wire.send(&Ledger::sweep());
+        let weak = Arc::downgrade(self);
+        cold::spawn_in(&self.runtime, async move {
+            while matches!(reply.await, Ok(Value::Int(1)))
+                && let Some(connection) = weak.upgrade()
+            {
+                reply = connection.wire.send(&Ledger::sweep());
             }
         });
     }

@@ -30,8 +30,6 @@ pub(crate) struct ServerInfo {
     /// True for a member of a cluster.
     pub(crate) is_cluster: bool,
     pub(crate) delete_if: Option<DeleteIf>,
-    /// False if it shows that it has no memory limit, or the policy `noeviction`.
-    pub(crate) may_evict: bool,
     eviction_policy: Option<String>,
     /// True if its version runs scripts without checking `min-replicas-to-write`.
     pub(crate) has_lax_scripts: bool,
@@ -85,12 +83,8 @@ impl ServerInfo {
             replication_id: replication_id.to_owned(),
             command_counts: None,
             is_replica: field(replication, "role") == Some("slave"),
-            // Valkey has its own name for this field.
-            is_cluster: ["redis_mode", "server_mode"]
-                .iter()
-                .any(|mode| field(server, mode) == Some("cluster")),
+            is_cluster: is_cluster_mode(server),
             delete_if: DeleteIf::of(product, server),
-            may_evict: risky_settings::may_evict(memory),
             eviction_policy: risky_settings::eviction_policy(memory),
             has_lax_scripts: product.has_lax_scripts(server),
             has_former_history: former.bytes().any(|digit| digit != b'0'),
@@ -250,6 +244,11 @@ impl ServerInfo {
         self.is_replica
     }
 
+    /// Returns true if the server shows a policy by which it evicts keys.
+    pub(crate) const fn shows_eviction(&self) -> bool {
+        self.eviction_policy.is_some()
+    }
+
     /// Returns the warning that the server may evict the locks of `user`, in spite of the `ledger`.
     pub(crate) fn eviction_warning(&self, ledger: Ledger, user: &str) -> Option<String> {
         let risk = risky_settings::eviction(self.eviction_policy.as_ref()?, ledger, user)?;
@@ -276,6 +275,13 @@ impl ServerInfo {
 pub(crate) fn replica_count(info: &str) -> usize {
     let count = field(info, "connected_slaves").and_then(|count| count.parse().ok());
     count.unwrap_or_default()
+}
+
+/// Returns true if the section `server` comes from a member of a cluster. Valkey has its own name for the field.
+pub(crate) fn is_cluster_mode(server: &str) -> bool {
+    ["redis_mode", "server_mode"]
+        .iter()
+        .any(|mode| field(server, mode) == Some("cluster"))
 }
 
 /// Returns true if a full reply to INFO comes from a member of a cluster.
@@ -480,6 +486,7 @@ fn health_warnings(info: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::ledger::Scope;
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
@@ -698,8 +705,8 @@ mod tests {
         let denied = Ledger::Denied { lacks_key: true };
         assert!(!warns(0, "allkeys-lru", denied));
         assert!(!warns(1000, "noeviction", denied));
-        assert!(!warns(1000, "volatile-ttl", Ledger::Shared));
-        assert!(warns(1000, "allkeys-lru", Ledger::Shared));
+        assert!(!warns(1000, "volatile-ttl", Ledger::Kept(Scope::Database)));
+        assert!(warns(1000, "allkeys-lru", Ledger::Kept(Scope::Database)));
         for ledger in [denied, Ledger::Refused, Ledger::Untested] {
             assert!(warns(1000, "volatile-ttl", ledger));
         }

@@ -80,8 +80,8 @@ pub(crate) fn eviction(policy: &str, ledger: Ledger, user: &str) -> Option<Risky
 
     let message =
         format!("it evicts keys when its memory is full, even locks (maxmemory-policy {policy})");
-    let fix = match ledger {
-        Ledger::Denied { lacks_key } if spares_ledger => advice::permit_ledger(user, lacks_key),
+    let fix = match ledger.denial() {
+        Some(lacks_key) if spares_ledger => advice::permit_ledger(user, lacks_key),
         _ => advice::turn_off_eviction(),
     };
     Some(RiskySetting {

@@ -1,11 +1,12 @@
 //! Finds what makes a server lose locks: its settings, its replicas, and a restart without persistence.
 
 use super::finding::{Finding, Severity};
+use crate::node::NodeFault;
 use crate::node::redis::config::address::Failover;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::keys::Keys;
-use crate::node::redis::dialect::ledger::{Ledger, has_evicted};
+use crate::node::redis::dialect::ledger::{Eviction, Ledger, has_evicted};
 use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::risky_settings::RiskySetting;
 use crate::node::redis::dialect::{advice, faults, info, risky_settings, scripts};
@@ -55,27 +56,55 @@ fn eviction(info: &str, ledger: Ledger, user: &str) -> Option<Finding> {
         return Some(risk.map_or_else(protected, |risk| finding(Severity::Warning, risk)));
     }
 
-    if !risky_settings::may_evict(info) || !has_evicted(info) {
+    // These two have no eviction, and so no setting for it.
+    let never_evicts = matches!(Product::from_info(info), Product::Kvrocks | Product::Garnet);
+    if never_evicts || ledger == Ledger::Unneeded || !risky_settings::may_evict(info) {
         return None;
     }
-    let message = "it has evicted keys, and hides its maxmemory-policy";
-    Some(if ledger.works() {
-        let message =
-            format!("{message}; the locks are protected unless that is an allkeys policy");
-        Finding::new(Severity::Note, "hidden_eviction", message)
-            .with_fix(Topic::Eviction.after("look the policy up in the provider's console"))
+
+    let seen = if has_evicted(info) {
+        "it has evicted keys, and hides its maxmemory-policy"
     } else {
-        let fix = match ledger {
-            Ledger::Denied { lacks_key } => advice::permit_ledger(user, lacks_key),
-            _ => advice::turn_off_eviction(),
-        };
+        "it does not show whether it evicts keys"
+    };
+    let note = |effect: &str| {
         Finding::new(
-            Severity::Warning,
-            "evicts_keys",
-            format!("{message}; it may evict locks"),
+            Severity::Note,
+            "hidden_eviction",
+            format!("{seen}; {effect}"),
         )
-        .with_fix(fix)
+    };
+    let look_up = || Topic::Eviction.after("look the policy up in the provider's console");
+    let remedy = || match ledger.denial() {
+        Some(lacks_key) => advice::permit_ledger(user, lacks_key),
+        None => advice::turn_off_eviction(),
+    };
+    Some(if ledger.works() {
+        note("redsync keeps its ledger, so the locks are protected unless the policy is allkeys, and DEL frees no lock")
+            .with_fix(look_up())
+    } else if has_evicted(info) {
+        let message = format!("{seen}; it may evict locks");
+        Finding::new(Severity::Warning, "evicts_keys", message).with_fix(remedy())
+    } else {
+        note(
+            "redsync cannot keep its ledger there, so the locks are not protected against eviction",
+        )
+        .with_fix(format!("if it can run out of memory, {}", remedy()))
     })
+}
+
+/// Finds out whether an [untested](Ledger::Untested) ledger works, by a script with a key, which every
+/// proxy passes on.
+pub(super) async fn tested_ledger(route: &Route, name: &LockName) -> Result<Ledger, NodeFault> {
+    let ledger = route.ledger(name).await?;
+    if ledger != Ledger::Untested {
+        return Ok(ledger);
+    }
+    let keys = [Keys::new(name).none()];
+    Ledger::choose(Eviction::read("", None), None, &keys, |it| {
+        route.execute(it)
+    })
+    .await
 }
 
 pub(super) fn finding(severity: Severity, risk: RiskySetting) -> Finding {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::confirmations::{check_replicas, check_shards};
 use super::data_loss::{
     finding, forgotten_jobs, hidden_replicas, lock_loss_risks, supports_restart_guard,
-    unguarded_failover, unguarded_restart,
+    tested_ledger, unguarded_failover, unguarded_restart,
 };
 use super::failover_time::{
     Tuning, failover_pause, longest_cut_off, slow_failover, unbacked_cut_off,
@@ -90,7 +90,7 @@ pub(crate) async fn examine(
         .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
     connect(route, Some(&name)).await?;
     let max_expiry = max_expiry.unwrap_or(expiry);
-    let ledger = route.ledger(&name).await?;
+    let ledger = tested_ledger(route, &name).await?;
 
     let cut_off = route
         .open_connection(&name)

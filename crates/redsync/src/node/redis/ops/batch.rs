@@ -19,7 +19,6 @@ use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::exchange::{Exchange, Executing};
 use crate::node::redis::connection::open::{Connection, Preloaded};
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
-use crate::node::redis::dialect::scripts::BATCH;
 use crate::node::redis::dialect::{keys, scripts};
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect, FEW_CALLERS, Value};
@@ -44,8 +43,11 @@ pub(crate) fn add_to_batch<'a>(
     }
 
     Overdue::check_send().ok()?;
-    let script = connection.capabilities.ledger.script(&BATCH);
-    let begin = |is_uncached| script.head(is_uncached || connection.capabilities.needs_sources);
+    let (ledger, needs_sources) = (
+        connection.capabilities.ledger,
+        connection.capabilities.needs_sources,
+    );
+    let begin = |is_uncached| ledger.begin_batch(is_uncached || needs_sources);
     let epoch = connection.epoch.as_ref().filter(|_| effect != Effect::None);
     let sent = epoch.map(|_| NodeClock::now());
     let read_marker = epoch.map(PrimaryEpoch::read_command);

@@ -88,13 +88,16 @@ async fn extend_alone(
     }
     let reply = match reply {
         Some(reply) => reply,
-        None if route.has_shards() && route.known_ledger(&claim.name) == Some(Ledger::PerSlot) => {
+        None if route.has_shards()
+            && route.known_ledger(&claim.name).is_some_and(Ledger::is_kept) =>
+        {
             let impatient = |command| arguments(command).failing_while_slot_moves();
             match Box::pin(run_on_primary(route, &claim.name, script, keys, &impatient)).await {
                 // The lease and the ledger may be on two members for as long as their slot moves. The
                 // holder must not lose its lock for that, so the ledger waits for a later renewal.
                 Err(fault) if fault.code() == Some("TRYAGAIN") => {
-                    route.execute(arguments(script.by_source(keys))).await?
+                    let without_ledger = Ledger::Unneeded.call(script, keys, true);
+                    route.execute(arguments(without_ledger)).await?
                 }
                 other => other?,
             }

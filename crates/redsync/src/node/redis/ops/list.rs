@@ -6,7 +6,7 @@ use crate::node::redis::connection::capabilities::Capabilities;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::{is_denied, is_denied_command, is_lasting_refusal};
 use crate::node::redis::dialect::keys::{Key, Keys};
-use crate::node::redis::dialect::ledger::{KEY_PATTERN, Ledger, SHARED_KEY};
+use crate::node::redis::dialect::ledger::{DATABASE_KEY, KEY_PATTERN, Ledger, Scope};
 use crate::node::redis::dialect::replies::{holder_with_time, parse_fence, unexpected};
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
@@ -16,8 +16,8 @@ use crate::protocol::words::Message;
 use crate::protocol::{LockName, Token};
 use crate::sync::join_all;
 
-/// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than about a
-/// millisecond.
+/// Takes one step of a `SCAN` and reads the keys. No step blocks the server for longer than a few
+/// milliseconds.
 pub(crate) async fn list_page(
     route: &Route,
     search: &Search,
@@ -29,9 +29,13 @@ pub(crate) async fn list_page(
         return Ok(Page::new(Vec::new(), Some(BEGINNING.to_owned())));
     }
 
-    let (next, names) = find_names(route, search, from)
-        .await
-        .map_err(|fault| with_listing_rights(route, fault))?;
+    let (next, names) = match find_names(route, search, from).await {
+        // The locks that have their keys are listed by now.
+        Err(fault) if from.starts_with(IN_LEDGER) && is_denied(&fault) => {
+            return Ok(without_ledger(route));
+        }
+        found => found.map_err(|fault| with_listing_rights(route, fault))?,
+    };
     let mut page = Page::new(Vec::new(), next);
 
     // A server may return more keys than requested. In a cluster or behind a proxy, a script
@@ -84,22 +88,24 @@ async fn find_names(
 ) -> Result<Step<LockName>, NodeFault> {
     let Some(cursor) = from.strip_prefix(IN_LEDGER) else {
         let (mut next, keys) = scan_step(route, search.pattern.as_str(), "string", from).await?;
-        if next.is_none() && ledger_of(route).await?.is_kept() {
+        if next.is_none() && route.find_ledger(None).await?.scope().is_some() {
             next = Some(format!("{IN_LEDGER}{BEGINNING}"));
         }
         return Ok((next, lock_names(keys)));
     };
 
-    let (next, mut names) = match ledger_of(route).await? {
-        Ledger::PerSlot => {
-            let (next, ledgers) = scan_step(route, KEY_PATTERN, "zset", cursor).await?;
-            let names = join_all(ledgers.iter().map(|key| whole_ledger(route, key))).await;
-            (
-                next,
-                names.into_iter().collect::<Result<Vec<_>, _>>()?.concat(),
-            )
-        }
-        _ => ledger_page(route, SHARED_KEY, cursor).await?,
+    let (next, mut names) = match route.find_ledger(None).await? {
+        ledger if ledger.scope() == Some(Scope::Slot) => slot_ledgers_page(route, cursor).await?,
+        ledger => match ledger_page(route, DATABASE_KEY, cursor, MEMBERS).await {
+            Err(fault)
+                if ledger == Ledger::Untested
+                    && is_lasting_refusal(&fault)
+                    && !is_denied_command(&fault) =>
+            {
+                (None, Vec::new())
+            }
+            page => page?,
+        },
     };
     names.retain(|name| search.pattern.matches(name));
     Ok((
@@ -108,35 +114,64 @@ async fn find_names(
     ))
 }
 
-/// Returns the ledger of any server. A cluster's members should all have one policy.
-async fn ledger_of(route: &Route) -> Result<Ledger, NodeFault> {
-    let any = LockName::new("any").map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
-    route.ledger(&any).await
-}
-
-/// Returns all names in the ledger of a cluster's slot.
-async fn whole_ledger(route: &Route, key: &str) -> Result<Vec<String>, NodeFault> {
-    let (mut next, mut names) = (Some(BEGINNING.to_owned()), Vec::new());
-    while let Some(cursor) = next {
-        let page = ledger_page(route, key, &cursor).await?;
-        next = page.0;
-        names.extend(page.1);
-    }
-    Ok(names)
-}
-
-/// Returns the next names in the ledger at `key`. A renewal only moves a name to a later page.
-async fn ledger_page(route: &Route, key: &str, cursor: &str) -> Result<Step<String>, NodeFault> {
-    let script = scripts::LEDGER_NAMES
-        .by_source(&[[key, "", ""]])
-        .arg(cursor);
-    let reply = match route.execute(script).await {
-        // The ledger may be untested.
-        Err(fault) if is_lasting_refusal(&fault) => return Ok((None, Vec::new())),
-        reply => reply?,
+/// Returns the next names in the ledgers of a cluster's slots. The first line of `from` is the cursor of
+/// the scan for ledgers, or empty at its end. Each further line has the cursor and the key of an unfinished one.
+async fn slot_ledgers_page(route: &Route, from: &str) -> Result<Step<String>, NodeFault> {
+    let (scan, unfinished) = from.split_once('\n').unwrap_or((from, ""));
+    let lines = unfinished.lines();
+    let mut ledgers: Vec<_> = lines.filter_map(|line| line.split_once(' ')).collect();
+    let (scan, found) = if ledgers.is_empty() {
+        scan_step(route, KEY_PATTERN, "zset", scan).await?
+    } else {
+        (Some(scan.to_owned()), Vec::new())
     };
+    ledgers.extend(found.iter().map(|key| (BEGINNING, key.as_str())));
+
+    // The ledgers share the members of one page, however many and however large they are.
+    let (now, later) = ledgers.split_at(ledgers.len().min(LEDGERS_PER_PAGE));
+    let members = MEMBERS / now.len().max(1) as u64;
+    let pages = now
+        .iter()
+        .map(|(cursor, key)| ledger_page(route, key, cursor, members));
+
+    let (mut next, mut names) = (scan.unwrap_or_default(), Vec::new());
+    for ((_, key), page) in now.iter().zip(join_all(pages).await) {
+        let (cursor, more) = page?;
+        next.extend(cursor.map(|cursor| format!("\n{cursor} {key}")));
+        names.extend(more);
+    }
+    next.extend(
+        later
+            .iter()
+            .map(|(cursor, key)| format!("\n{cursor} {key}")),
+    );
+    Ok(((!next.is_empty()).then_some(next), names))
+}
+
+/// Returns the names among about so many more `members` of the ledger at `key`.
+async fn ledger_page(
+    route: &Route,
+    key: &str,
+    cursor: &str,
+    members: u64,
+) -> Result<Step<String>, NodeFault> {
+    let script = scripts::LEDGER_NAMES.by_source(&[[key, "", ""]]);
+    let reply = route.execute(script.arg(cursor).number(members)).await?;
     let (next, names) = parse_scan(&reply).ok_or_else(|| unexpected("the ledger", &reply))?;
     Ok(((next != BEGINNING).then_some(next), names))
+}
+
+/// Returns the last page for a user who may not scan the ledger.
+fn without_ledger(route: &Route) -> Page {
+    let user = route.account().acl_user();
+    let omission = Some(format!(
+        "{} may not list locks whose keys were evicted; run on every server: ACL SETUSER {user} +zscan",
+        route.account().subject()
+    ));
+    Page {
+        omission,
+        ..Page::default()
+    }
 }
 
 /// Takes one step of a `SCAN` for keys of the type `kind`. A cluster's servers are scanned one after
@@ -190,7 +225,7 @@ fn with_listing_rights(route: &Route, fault: NodeFault) -> NodeFault {
 
     let user = route.account().acl_user();
     let fix = format!(
-        "to list locks, run on every server: ACL SETUSER {user} +scan +getrange +exists +pttl +get +zcard +eval +evalsha"
+        "to list locks, run on every server: ACL SETUSER {user} +scan +zscan +getrange +exists +pttl +get +zcard +eval +evalsha"
     );
     fault
         .reworded(|message| Message::new(message.cause()).with_fix(fix))
@@ -269,6 +304,12 @@ const BEGINNING: &str = "0";
 
 /// About how many keys one step of a scan visits.
 const COUNT: u64 = 500;
+
+/// About how many members of ledgers one page visits. A lock has two.
+const MEMBERS: u64 = 2 * COUNT;
+
+/// How many ledgers of a cluster one page reads.
+const LEDGERS_PER_PAGE: usize = 50;
 
 /// How many of the matching keys one script call reads.
 const KEYS_PER_CALL: usize = 100;

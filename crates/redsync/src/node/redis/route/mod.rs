@@ -3,12 +3,13 @@
 //! Only this folder knows whether a node is a single server, a cluster or the program's own client.
 //! This file connects and sends. `status` reports the server's capabilities and health,
 //! `subscriptions` subscribes to its pushes, and `failover` reads its failover settings. `cluster`
-//! follows a cluster's slot map, `redis_rs` adapts the redis crate, and `checked_prefixes` caches
-//! permission checks.
+//! follows a cluster's slot map, `own_client` asks the server behind the program's own client,
+//! `redis_rs` adapts the redis crate, and `checked_prefixes` caches permission checks.
 
 pub(crate) mod checked_prefixes;
 mod cluster;
 pub(crate) mod failover;
+mod own_client;
 #[cfg(feature = "redis-rs")]
 pub(crate) mod redis_rs;
 mod status;
@@ -16,12 +17,12 @@ mod subscriptions;
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use self::checked_prefixes::CheckedPrefixes;
 use self::cluster::Cluster;
+use self::own_client::OwnServer;
 use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address;
@@ -35,7 +36,6 @@ use crate::node::redis::connection::reconnecting::{
 use crate::node::redis::connection::uptime::UptimeReadings;
 use crate::node::redis::dialect::client::Client;
 use crate::node::redis::dialect::info::ServerHistory;
-use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::pushes::{Channels, Pushes};
 use crate::node::redis::dialect::slots::slot_of;
 use crate::node::redis::wire::Command;
@@ -61,10 +61,7 @@ enum Server {
         /// The INFO of the present and the previous server.
         history: ServerHistory,
         readings: UptimeReadings,
-        /// Chosen by the first INFO.
-        ledger: OnceLock<Ledger>,
-        /// True if INFO has broken the connection, as behind twemproxy.
-        closes_at_info: AtomicBool,
+        server: OwnServer,
         /// The client's subscriptions.
         channels: Arc<Channels>,
         /// As in `Capabilities::counts_receivers`.
@@ -109,8 +106,7 @@ impl Route {
             client: Arc::new(client),
             history: ServerHistory::default(),
             readings: UptimeReadings::default(),
-            ledger: OnceLock::new(),
-            closes_at_info: AtomicBool::new(false),
+            server: OwnServer::default(),
             channels: Arc::default(),
             counts_receivers: ProbedCapability::untested_if(true),
             shares_database: ProbedCapability::untested_if(true),
@@ -141,13 +137,13 @@ impl Route {
                     .unless_replaced(slot, &address, pin!(server.connect()))
                     .await?;
             }
-            Server::Client { client, ledger, .. } => {
+            Server::Client { client, server, .. } => {
                 if let Some(connecting) = client.connecting() {
                     connecting.await?;
                 }
                 // Here, because the first request may have no time for another round trip.
-                if ledger.get().is_none() {
-                    _ = tokio::time::timeout(CONNECT_TIMEOUT, self.own_client_ledger()).await;
+                if name.is_some() && server.known_ledger().is_none() {
+                    _ = tokio::time::timeout(CONNECT_TIMEOUT, self.find_ledger(name)).await;
                 }
             }
         }
@@ -166,8 +162,8 @@ impl Route {
                     .known_server(slot)
                     .is_some_and(|(_, server)| is_open(&server))
             }
-            Server::Client { client, ledger, .. } => {
-                client.connecting().is_none() && ledger.get().is_some()
+            Server::Client { client, server, .. } => {
+                client.connecting().is_none() && (name.is_none() || server.known_ledger().is_some())
             }
         }
     }

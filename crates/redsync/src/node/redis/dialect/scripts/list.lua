@@ -32,7 +32,7 @@ for i = 1, #KEYS, 3 do
   end
 
   if type(holder) == 'string' and #holder > 0 and #holder <= most then
-    local is_beside = redis.call('EXISTS', KEYS[i + 1], KEYS[i + 2]) > 0
+    local is_beside = redis.call('EXISTS', KEYS[i + 2], KEYS[i + 1]) > 0
     local is_known = is_beside or string.find(holder, ours)
     local left = (is_known or others) and redis.call('PTTL', KEYS[i]) or -2
 

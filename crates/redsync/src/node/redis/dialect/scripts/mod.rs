@@ -6,8 +6,8 @@
 //! once per process. The names after the colon are the file's locals that the script uses. A file
 //! in `lib/` includes nothing; its header says what must precede it.
 //!
-//! A script that touches leases has a variant in `ledger/`, for servers that may evict keys. The variant
-//! names the script's leases and tokens, and includes the script.
+//! A [`LeaseScript`] has a variant in `ledger/`, for servers that may evict keys. The variant names the
+//! script's leases and tokens, and includes the script.
 //!
 //! Each script declares every key that it uses except the ledger, the lease first: proxies choose the shard by it,
 //! and Dragonfly refuses other keys. Each works in Lua 5.1 and 5.4, and takes a score as a text or
@@ -17,61 +17,80 @@ use std::sync::{LazyLock, OnceLock};
 
 use super::client::{Command, Effect};
 use super::keys::Key;
+use super::ledger::{LEDGER_IS_LAST_KEY, PRELUDES};
 
 /// A script's source, and the SHA-1 by which the server knows it.
 pub(crate) struct Script {
     source: String,
     hash: [u8; 40],
     effect: Effect,
-    /// The file of its variant with the ledger, if it touches leases.
-    ledger_file: Option<&'static str>,
-    with_ledger: OnceLock<Box<Self>>,
 }
 
-/// Declares scripts, each with its effect, its file, and the file of its variant with the ledger.
-macro_rules! scripts {
-    ($($name:ident, $effect:ident: $file:literal $(, $variant:literal)?;)*) => {
-        $(pub(crate) static $name: LazyLock<Script> = LazyLock::new(|| Script {
-            $(ledger_file: Some(include_str!($variant)),)?
-            ..Script::new(Effect::$effect, include_str!($file))
-        });)*
+/// A script that touches leases. It has no method that sends it, so that no call can skip the ledger:
+/// see [`Ledger::call`](super::ledger::Ledger::call).
+pub(crate) struct LeaseScript {
+    effect: Effect,
+    /// The file without the ledger, and the file with it.
+    files: [&'static str; 2],
+    /// One for each of [`PRELUDES`], and then the one without the ledger.
+    variants: [OnceLock<Script>; PRELUDES.len() + 1],
+}
 
-        const FILES: &[(&str, &str)] =
-            &[$(($file, include_str!($file)), $(($variant, include_str!($variant)),)?)*];
+/// Declares the scripts that touch leases, each with its effect and its file, and then the others.
+macro_rules! scripts {
+    ({$($lease:ident, $effect:ident: $lease_file:literal;)*} $($name:ident: $file:literal $(, $prelude:expr)?;)*) => {
+        $(pub(crate) static $lease: LeaseScript = LeaseScript {
+            effect: Effect::$effect,
+            files: [include_str!($lease_file), include_str!(concat!("ledger/", $lease_file))],
+            variants: [const { OnceLock::new() }; PRELUDES.len() + 1],
+        };)*
+        $(pub(crate) static $name: LazyLock<Script> =
+            LazyLock::new(|| Script::new(Effect::None, &[$($prelude,)? include_str!($file)]));)*
+
+        const FILES: &[(&str, &str)] = &[
+            $(($lease_file, include_str!($lease_file)),)*
+            $((concat!("ledger/", $lease_file), include_str!(concat!("ledger/", $lease_file))),)*
+            $(($file, include_str!($file)),)*
+        ];
     };
 }
 
 scripts! {
-    ACQUIRE, Grants: "acquire.lua", "ledger/acquire.lua";
-    ACQUIRE_CHECKED, Grants: "acquire_checked.lua", "ledger/acquire_checked.lua";
-    ACQUIRE_FENCED, Grants: "acquire_fenced.lua", "ledger/acquire_fenced.lua";
-    ACQUIRE_SHARED, Grants: "acquire_shared.lua", "ledger/acquire_shared.lua";
-    BATCH, Grants: "batch.lua", "ledger/batch.lua";
-    DELETE, None: "delete.lua", "ledger/delete.lua";
-    DISPLACE, None: "displace.lua", "ledger/displace.lua";
-    ENTER, Queues: "enter.lua", "ledger/enter.lua";
-    EXTEND, Grants: "extend.lua", "ledger/extend.lua";
-    EXTEND_SHARED, Grants: "extend_shared.lua", "ledger/extend_shared.lua";
-    RELEASE, None: "release.lua", "ledger/release.lua";
-    RELEASE_SHARED, None: "release_shared.lua", "ledger/release_shared.lua";
-    INSPECT, None: "inspect.lua", "ledger/inspect.lua";
-    HOLDERS, None: "holders.lua", "ledger/holders.lua";
-    OFFER, None: "offer.lua", "ledger/offer.lua";
-    LIST, None: "list.lua", "ledger/list.lua";
-    LEDGER_ACCESS, None: "ledger/access.lua";
-    LEDGER_NAMES, None: "ledger/names.lua";
-    SPREAD, None: "spread.lua";
-    ECHO, None: "echo.lua";
-    PROBE, None: "probe.lua";
-    DENIALS, None: "denials.lua";
-    PERMITTED_NAMES, None: "permitted_names.lua";
-    MARKER, None: "marker.lua";
-    RUN_ID, None: "run_id.lua";
+    {
+        ACQUIRE, Grants: "acquire.lua";
+        ACQUIRE_CHECKED, Grants: "acquire_checked.lua";
+        ACQUIRE_FENCED, Grants: "acquire_fenced.lua";
+        ACQUIRE_SHARED, Grants: "acquire_shared.lua";
+        BATCH, Grants: "batch.lua";
+        DELETE, None: "delete.lua";
+        DISPLACE, None: "displace.lua";
+        ENTER, Queues: "enter.lua";
+        EXTEND, Grants: "extend.lua";
+        EXTEND_SHARED, Grants: "extend_shared.lua";
+        RELEASE, None: "release.lua";
+        RELEASE_SHARED, None: "release_shared.lua";
+        INSPECT, None: "inspect.lua";
+        HOLDERS, None: "holders.lua";
+        OFFER, None: "offer.lua";
+        LIST, None: "list.lua";
+    }
+    LEDGER_ACCESS: "ledger/access.lua";
+    LEDGER_NAMES: "ledger/names.lua", LEDGER_IS_LAST_KEY;
+    LEDGER_SWEEP: "ledger/sweep.lua", LEDGER_IS_LAST_KEY;
+    INFO: "info.lua";
+    SPREAD: "spread.lua";
+    ECHO: "echo.lua";
+    PROBE: "probe.lua";
+    DENIALS: "denials.lua";
+    PERMITTED_NAMES: "permitted_names.lua";
+    MARKER: "marker.lua";
+    RUN_ID: "run_id.lua";
 }
 
 /// The files that an include line can name, besides whole scripts.
-const LIB: [(&str, &str); 12] = [
+const LIB: [(&str, &str); 14] = [
     ("lib/clock.lua", include_str!("lib/clock.lua")),
+    ("lib/entry.lua", include_str!("lib/entry.lua")),
     ("lib/expiry.lua", include_str!("lib/expiry.lua")),
     ("lib/fence.lua", include_str!("lib/fence.lua")),
     ("lib/hand_over.lua", include_str!("lib/hand_over.lua")),
@@ -79,35 +98,25 @@ const LIB: [(&str, &str); 12] = [
     ("lib/permissions.lua", include_str!("lib/permissions.lua")),
     ("lib/queue.lua", include_str!("lib/queue.lua")),
     ("lib/raise.lua", include_str!("lib/raise.lua")),
+    (
+        "lib/read_with_ledger.lua",
+        include_str!("lib/read_with_ledger.lua"),
+    ),
     ("lib/readers.lua", include_str!("lib/readers.lua")),
     ("lib/release_body.lua", include_str!("lib/release_body.lua")),
     ("lib/wake.lua", include_str!("lib/wake.lua")),
     ("lib/with_ledger.lua", include_str!("lib/with_ledger.lua")),
 ];
 
-impl Script {
-    fn new(effect: Effect, file: &str) -> Self {
-        let mut source = String::new();
-        assemble(file, &mut source);
-        let mut hash = [0; 40];
-        let digest = sha1_smol::Sha1::from(&source).digest();
-        hash.copy_from_slice(digest.to_string().as_bytes());
-        Self {
-            hash,
-            source,
-            effect,
-            ledger_file: None,
-            with_ledger: OnceLock::new(),
-        }
-    }
-
-    /// Returns the variant with the ledger. `None` if the script touches no lease.
-    pub(super) fn with_ledger(&self) -> Option<&Self> {
-        let file = self.ledger_file?;
-        Some(
-            self.with_ledger
-                .get_or_init(|| Box::new(Self::new(self.effect, file))),
-        )
+impl LeaseScript {
+    /// Returns the variant that begins with this one of the [`PRELUDES`], or the one without the ledger.
+    #[inline]
+    pub(super) fn variant(&self, prelude: Option<usize>) -> &Script {
+        let [plain, with_ledger] = self.files;
+        self.variants[prelude.unwrap_or(PRELUDES.len())].get_or_init(|| match prelude {
+            Some(number) => Script::new(self.effect, &[PRELUDES[number], with_ledger]),
+            None => Script::new(self.effect, &[plain]),
+        })
     }
 
     /// True if the script may grant or extend a lease, or queue a waiter.
@@ -115,16 +124,40 @@ impl Script {
         self.effect != Effect::None
     }
 
+    /// True if the script only looks at leases.
+    pub(super) fn only_reads(&self) -> bool {
+        [&INSPECT, &HOLDERS, &LIST]
+            .into_iter()
+            .any(|script| std::ptr::eq(script, self))
+    }
+}
+
+impl Script {
+    fn new(effect: Effect, files: &[&str]) -> Self {
+        let mut source = String::new();
+        for file in files {
+            assemble(file, &mut source);
+        }
+        let mut hash = [0; 40];
+        let digest = sha1_smol::Sha1::from(&source).digest();
+        hash.copy_from_slice(digest.to_string().as_bytes());
+        Self {
+            source,
+            hash,
+            effect,
+        }
+    }
+
     /// Returns the command that loads the script into the server's cache without running it.
     pub(crate) fn load(&self) -> Command {
         Command::new("SCRIPT").arg("LOAD").arg(&self.source)
     }
 
-    /// Returns a call without keys that a server also runs while it pauses writes, as in a planned
-    /// failover. Servers before Redis 7 refuse it.
-    pub(super) fn read_only_call(&self) -> Command {
+    /// Returns a call that a server also runs while it pauses writes, as in a planned failover. Servers
+    /// before Redis 7 refuse it.
+    pub(super) fn read_only_call(&self, keys: &[Key<'_>]) -> Command {
         let source = ["#!lua flags=no-writes,allow-stale\n", &self.source];
-        Command::new("EVAL").arg(source.concat()).number(0)
+        call_command("EVAL", source.concat().as_bytes(), keys)
     }
 
     /// Returns the start of a call, up to the number of keys.

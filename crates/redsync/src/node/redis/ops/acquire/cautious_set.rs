@@ -4,15 +4,16 @@
 //! request on a connection also uses that command as a probe, so that later requests need only one.
 //!
 //! Some servers run scripts in database 0, whichever one the client has selected. `SET` is unsafe
-//! there, so this file also detects them.
+//! there, so this file also detects them behind the program's own client.
 
 use std::pin::pin;
 
-use super::{SetOutcome, set_command};
+use super::set::{SetOutcome, set_command};
 use crate::node::redis::connection::capabilities::{Probe, ProbedCapability};
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_command_refusal;
 use crate::node::redis::dialect::keys::Keys;
+use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::replies::unexpected;
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
@@ -32,16 +33,10 @@ pub(super) async fn set_cautiously(
         return set_on_own_client(route, claim, shares_database).await;
     }
 
-    if route.account().database != 0
-        && let Some(connection) = route.connection(&claim.name).await?
-        && connection.capabilities.has_left_database
-    {
-        return Ok(SetOutcome::Unclear);
-    }
     set_and_read(route, claim, is_probe).await
 }
 
-/// Does what [`set_if_free`](super::set_if_free) does, with two commands. Only the first decides the result. If
+/// Does what `set::set_if_free` does, with two commands. Only the first decides the result. If
 /// `is_probe` is true, the second tests whether the server supports `SET NX GET`: the key exists by
 /// then, so it must return a value.
 async fn set_and_read(
@@ -108,7 +103,7 @@ async fn set_on_own_client(
         Probe::Untested | Probe::Running => {}
     }
 
-    let read = scripts::HOLDERS.by_source(&[Keys::new(&claim.name).lease()]);
+    let read = Ledger::Unneeded.call(&scripts::HOLDERS, &[Keys::new(&claim.name).lease()], true);
     let (set, seen) = tokio::join!(biased; route.execute(set_command(claim)), route.execute(read));
     match set? {
         Reply::Text(done) if done == b"OK" => {}

@@ -4,6 +4,7 @@
 -- ARGV   a  acquire: token, expiry in milliseconds; its key is the lease
 
 --#include lib/ledger.lua: try, sweep, take_free, release_unwanted
+--#include lib/entry.lua
 --#include lib/with_ledger.lua: with_ledger
 
 -- Serves one request of batch.lua.
@@ -11,7 +12,7 @@ local function serve(KEYS, ARGV)
   --#include batch.lua
 end
 
-local swept_at, answers, word, place = sweep(#KEYS), {}, 1, 1
+local swept_at, answers, word, place = sweep(), {}, 1, 1
 while ARGV[word] do
   local request, claimant, name, other_key = ARGV[word], ARGV[word + 1], KEYS[place], KEYS[place + 1]
   local answer, words, places

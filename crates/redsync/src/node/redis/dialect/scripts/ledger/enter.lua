@@ -1,6 +1,7 @@
 -- enter.lua with the ledger.
 
 --#include lib/ledger.lua
+--#include lib/entry.lua
 --#include lib/with_ledger.lua: record_waiter, with_ledger
 
 local tokens = {}

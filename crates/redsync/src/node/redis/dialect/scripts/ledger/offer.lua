@@ -1,6 +1,7 @@
 -- offer.lua with the ledger. Each token that gets a slot has held the door, or has waited at it.
 
 --#include lib/ledger.lua
+--#include lib/entry.lua
 --#include lib/with_ledger.lua: with_ledger
 
 local locks = {{lease = KEYS[1], fence = KEYS[3], readers = KEYS[4]}}

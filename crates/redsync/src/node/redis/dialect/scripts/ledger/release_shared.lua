@@ -1,6 +1,7 @@
 -- release_shared.lua with the ledger.
 
---#include lib/ledger.lua: try, MARK, LEDGER
+--#include lib/ledger.lua: try, MARK
+--#include lib/entry.lua
 --#include lib/with_ledger.lua: with_ledger
 
 -- The token may be a waiter's.

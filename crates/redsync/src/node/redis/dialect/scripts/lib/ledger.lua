@@ -1,46 +1,51 @@
 -- The ledger: a copy of each lease, in one sorted set without an expiry, which no volatile-* policy
 -- evicts (protocol §5). This file has its format, and the short ways for a lock that nobody else wants.
 --
+-- Needs from ledger.rs: LEDGER, the key; IS_DRAINING, true if the server no longer evicts, so that
+-- scripts only take members out.
+--
 -- Each score is a deadline, in milliseconds of this server's clock. | stands for the byte 255, which no
 -- name or token has.
 --   name|                the mark. It has the score of the entry, and so finds that by ZRANK.
 --   name|value|counter   the entry: a lease, and its fence counter as number:deadline if it has one. For
 --                        each reader, |end|token follows, as in readers.lua.
 --   |token               a waiter whose client keeps the ledger
+--   ||name               the lock's latest fence; see with_ledger.lua
 --
 -- Each command on the ledger is a pcall, so a server that refuses it locks as if it had none.
 
 local try, MARK = redis.pcall, '\255'
 
--- A cluster has a ledger for each slot, which the client adds as the last key. Elsewhere the ledger is
--- not declared, because a proxy would look for it on another shard.
-local LEDGER = '{}:redsync:ledger'
-if string.sub(KEYS[#KEYS], -16) == '}:redsync:ledger' then
-  LEDGER = table.remove(KEYS)
-end
-
+-- Not %d, which has 32 bits on some servers.
 local function digits(number)
-  return string.format('%d', number)
+  return string.format('%.0f', number)
 end
 
--- Returns nil if scripts may not read the clock.
+-- Also returns the start of this second, as a text. Returns nil if scripts may not read the clock.
 local function now_millis()
   local time = try('TIME')
-  return time[1] and time[1] * 1000 + math.floor(time[2] / 1000)
+  if time[1] then
+    return time[1] * 1000 + math.floor(time[2] / 1000), time[1] .. '000'
+  end
 end
 
--- Removes a few expired members for each of so many `requests`: twice as many as those can add. It
--- precedes other writes, because a server that is full of expired members would refuse them.
+-- Removes expired members, because the server cannot evict them: up to 4,096, which takes it a few
+-- milliseconds. It precedes other writes, because a server that is full of them would refuse those.
 -- Returns the time, or nil if the server refuses the ledger.
-local function sweep(requests)
-  local now = now_millis()
-  local expired = now and try('ZRANGEBYSCORE', LEDGER, '0', digits(now), 'LIMIT', '0', digits(4 * requests))
+local function sweep()
+  local now, second = now_millis()
+  local expired = now and try('ZRANGEBYSCORE', LEDGER, '-inf', second, 'LIMIT', '0', '1')
   if not expired or expired.err then
     return nil
   end
 
-  if expired[1] then
-    try('ZREMRANGEBYRANK', LEDGER, '0', digits(#expired - 1))
+  -- A user who may only read must leave nothing in the ACL log.
+  if expired[1] and (not redis.acl_check_cmd or redis.acl_check_cmd('zremrangebyrank', LEDGER, '0', '0')) then
+    local live = try('ZRANGEBYSCORE', LEDGER, '(' .. second, '+inf', 'LIMIT', '0', '1')[1]
+    local count = not live and 4096 or try('ZRANK', LEDGER, live)
+    if type(count) == 'number' then
+      try('ZREMRANGEBYRANK', LEDGER, '0', digits(math.min(count, 4096) - 1))
+    end
   end
   return now
 end
@@ -55,8 +60,10 @@ local function take_free(lease, token, expiry, now)
     return false
   end
 
-  local deadline = digits(now + expiry)
-  try('ZADD', LEDGER, deadline, mark, deadline, mark .. token .. MARK)
+  if not IS_DRAINING then
+    local deadline = digits(now + expiry)
+    try('ZADD', LEDGER, deadline, mark, deadline, mark .. token .. MARK)
+  end
   return true
 end
 
@@ -68,7 +75,8 @@ local function release_unwanted(lease, queue, token)
 
   local rank = try('ZRANK', LEDGER, lease .. MARK)
   if type(rank) == 'number' then
-    try('ZREMRANGEBYRANK', LEDGER, digits(rank), digits(rank + 1))
+    -- A rank has fewer than 32 bits, and %d is faster.
+    try('ZREMRANGEBYRANK', LEDGER, string.format('%d', rank), string.format('%d', rank + 1))
   end
   return true
 end

@@ -1,10 +1,7 @@
 -- Runs any script with the ledger. Before the script, it puts evicted leases back. Afterwards, it copies
 -- the leases into the ledger. So no script's own logic knows of eviction.
 --
--- Needs from lib/: ledger.lua.
---
--- A *lock* is a table of the keys that the script has declared: `lease`, and perhaps `fence` and
--- `readers`. `restore` adds its `entry`, with that entry's `deadline`, `value`, `counter` and `ends`.
+-- Needs from lib/: ledger.lua, entry.lua.
 
 -- The value of a lease that readers share, as in readers.lua.
 local SHARED = '0000000000000000000000000000000000000000@readers'
@@ -14,54 +11,34 @@ local SHARED = '0000000000000000000000000000000000000000@readers'
 local MAX_READERS = 32
 local STAND_IN = '0000000000000000000000000000000000000000.000000000s@evicted'
 
+-- SAFETY RULE (protocol §9): a new counter may start a second behind the clock, so an evicted one could
+-- fall. The ledger therefore keeps each fence for this many milliseconds, also after the release. The
+-- member's deadline says what the fence was, rounded up to a millisecond.
+local FENCE_KEPT = 1001
+
 -- A full server refuses SET and ZADD only as a script's first write, so a harmless DEL precedes them.
-local function is_evicted(key)
-  return key and redis.call('PTTL', key) == -2 and redis.call('DEL', key)
+local function put_back(evicted)
+  redis.call('DEL', evicted.key)
+  if evicted.text then
+    return redis.call('SET', evicted.key, evicted.text, 'PX', digits(evicted.left))
+  end
+
+  for _, member in ipairs(evicted.members) do
+    redis.call('ZADD', evicted.key, member[2], member[1])
+  end
+  redis.call('PEXPIRE', evicted.key, digits(evicted.left))
 end
 
 -- Reads the lock's entry, and puts back those of its keys that the server lacks.
 local function restore(lock, now)
-  local mark = lock.lease .. MARK
-  local rank = try('ZRANK', LEDGER, mark)
-  local found = type(rank) == 'number' and try('ZRANGE', LEDGER, digits(rank + 1), digits(rank + 1), 'WITHSCORES')
-  if not (found and found[1] and string.find(found[1], mark, 1, true) == 1) then
-    return
+  for _, evicted in ipairs(evicted_keys(lock, now)) do
+    put_back(evicted)
   end
 
-  lock.entry, lock.deadline = found[1], tonumber(found[2])
-  lock.value, lock.counter, lock.ends = string.match(lock.entry, '^([^\255]*)\255?([%d:]*)(.*)', #mark + 1)
-  if lock.deadline <= now then
-    return
+  local kept_until = lock.fence and tonumber(try('ZSCORE', LEDGER, MARK .. MARK .. lock.lease) or '')
+  if kept_until and kept_until > now and is_missing(lock.fence) then
+    put_back({key = lock.fence, left = kept_until - now, text = digits((kept_until - FENCE_KEPT) * 1000)})
   end
-
-  local left = digits(lock.deadline - now)
-  if is_evicted(lock.lease) then
-    redis.call('SET', lock.lease, lock.value, 'PX', left)
-  elseif try('GET', lock.lease) ~= lock.value then
-    -- A client without the ledger has taken the name since.
-    return
-  end
-
-  local number, kept_until = string.match(lock.counter, '^(%d+):(%d+)$')
-  if number and tonumber(kept_until) > now and is_evicted(lock.fence) then
-    redis.call('SET', lock.fence, number, 'PX', digits(kept_until - now))
-  end
-  if lock.ends ~= '' and is_evicted(lock.readers) then
-    for ends_at, reader in string.gmatch(lock.ends, '\255([^\255]*)\255([^\255]*)') do
-      redis.call('ZADD', lock.readers, ends_at, reader)
-    end
-    redis.call('PEXPIRE', lock.readers, left)
-  end
-end
-
--- Runs a script that changes no lease, and returns its reply. A user who may only read, or a replica,
--- restores nothing.
-local function read_with_ledger(locks, script)
-  local now = now_millis()
-  for _, lock in ipairs(now and locks or {}) do
-    pcall(restore, lock, now)
-  end
-  return script()
 end
 
 -- The tokens whose clients keep the ledger, as far as this call has asked.
@@ -76,7 +53,7 @@ end
 
 -- Records that a waiter's client keeps the ledger, for the call that hands the lock to it.
 local function record_waiter(token, expiry)
-  local now = now_millis()
+  local now = not IS_DRAINING and now_millis()
   if now then
     try('ZADD', LEDGER, digits(now + expiry), MARK .. token)
   end
@@ -103,18 +80,30 @@ local function list_readers(lock)
   return deadline and table.concat(parts), deadline
 end
 
--- Returns the counter's part of an entry.
-local function show_counter(key)
-  local number = try('GET', key)
-  local left = type(number) == 'string' and string.find(number, '^%d+$') and redis.call('PTTL', key) or -1
-  return left >= 0 and number .. ':' .. digits(now_millis() + left) or ''
+-- Keeps the lock's counter if it is recent. Returns the counter's part of an entry.
+local function copy_counter(lock)
+  local number = try('GET', lock.fence)
+  local left = type(number) == 'string' and string.find(number, '^%d+$') and redis.call('PTTL', lock.fence) or -1
+  if left < 0 then
+    return ''
+  end
+
+  local now, kept_until = now_millis(), math.ceil(number / 1000) + FENCE_KEPT
+  -- A counter that is far ahead of the clock must not leave a member forever.
+  if now < kept_until and kept_until <= now + left + FENCE_KEPT then
+    try('ZADD', LEDGER, digits(kept_until), MARK .. MARK .. lock.lease)
+  end
+  return number .. ':' .. digits(now + left)
 end
 
 -- Makes the lock's entry match its keys. What the script has no key for stays as it is.
 local function copy(lock)
   local mark, value = lock.lease .. MARK, try('GET', lock.lease)
   local is_same, ends, deadline = value == lock.value, nil, nil
-  if value == SHARED and lock.readers then
+  if IS_DRAINING then
+    -- The keys are back, and are no longer evicted.
+    ends = nil
+  elseif value == SHARED and lock.readers then
     ends, deadline = list_readers(lock)
   elseif value == SHARED then
     ends, deadline = is_same and lock.ends, lock.deadline
@@ -131,7 +120,7 @@ local function copy(lock)
     return
   end
 
-  local counter = lock.fence and show_counter(lock.fence) or is_same and lock.counter or ''
+  local counter = lock.fence and copy_counter(lock) or is_same and lock.counter or ''
   local entry = mark .. value .. MARK .. counter .. ends
   if entry == lock.entry and math.abs(deadline - lock.deadline) <= 1 then
     return
@@ -146,7 +135,7 @@ end
 -- Runs a script that may change `locks` for the client of `tokens`, and returns its reply. `now` is the
 -- result of a sweep that the caller has made already.
 local function with_ledger(locks, tokens, script, now)
-  now = now or sweep(#locks + #tokens)
+  now = now or sweep()
   if not now then
     return script()
   end
