@@ -363,3 +363,20 @@ fn a_killed_run_is_shown_as_a_crash_or_a_kill() {
             .contains("crashed or was killed")
     });
 }
+
+#[test]
+fn a_check_fails_if_the_user_may_not_list_evicted_jobs() {
+    let server = RedisServer::builder()
+        .config("maxmemory", "64mb")
+        .config("maxmemory-policy", "volatile-lru")
+        .start();
+    let machine = Machine::with_nodes([&server]);
+    once(&machine, "", "bill", "true").exits(0);
+    assert_eq!(check(&machine, ""), Some(0));
+
+    server.command(&["ACL", "SETUSER", "default", "-zscan"]);
+
+    assert_eq!(check(&machine, ""), Some(1));
+    let list = machine.redsync(["jobs", "--json"]).json();
+    assert_eq!(list["complete"], false);
+}

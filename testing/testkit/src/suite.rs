@@ -31,6 +31,6 @@ mod tests {
     #[test]
     #[should_panic = "a core test may not use valkey-server"]
     fn another_server_is_refused_outside_the_extended_programs() {
-        crate::valkey();
+        _ = crate::valkey();
     }
 }

@@ -41,7 +41,7 @@ pub(crate) async fn jobs(
                 .iter()
                 .map(|job| jobs::to_json(job, args.grace))
                 .collect();
-            json!({ "jobs": found, "unmatched": unmatched })
+            json!({ "jobs": found, "unmatched": unmatched, "complete": omissions.is_empty() })
         };
         report.result(jobs::table(&found, args.grace), to_json)?;
     }
@@ -73,7 +73,8 @@ pub(crate) async fn jobs(
 
     // A job that has vanished is trouble too: the nodes may have lost their data.
     let is_healthy = |job: &Job| matches!(job.state(args.grace), JobState::Ok | JobState::Running);
-    let are_all_healthy = unmatched.is_empty() && found.iter().all(is_healthy);
+    let are_all_healthy =
+        unmatched.is_empty() && omissions.is_empty() && found.iter().all(is_healthy);
     Ok(if args.check && !are_all_healthy {
         Exit::Failure
     } else {

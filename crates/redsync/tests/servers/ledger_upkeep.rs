@@ -56,7 +56,7 @@ async fn an_expired_ledger_goes_away_on_a_server_that_no_longer_evicts() {
 async fn a_live_ledger_drains_on_a_server_that_no_longer_evicts() {
     for (server, url) in each_deployment() {
         let mutex = |name: &str| client_for([url.clone()]).mutex(name).expiry(LONG);
-        let _lease = mutex("{a}old").held().await.into_lease();
+        let reader = mutex("{a}old").shared().held().await;
         evict(&server);
         server.command(&["CONFIG", "SET", "maxmemory-policy", "noeviction"]);
 
@@ -64,11 +64,36 @@ async fn a_live_ledger_drains_on_a_server_that_no_longer_evicts() {
             mutex("{a}new").held().await,
             mutex("{a}fenced").fenced().held().await,
         );
+        // The writer restores only the lease. The other reader's release must not free the lock.
+        assert_taken(&mutex("{a}old")).await;
+        let other = mutex("{a}old").shared().held().await;
+        other.unlock().await.unwrap();
         assert_taken(&mutex("{a}old")).await;
 
+        reader.unlock().await.unwrap();
         assert!(!server.keys().iter().any(|key| key.ends_with(":ledger")));
-        assert_taken(&mutex("{a}old")).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn in_a_cluster_a_late_fence_starts_at_the_clock_and_leaves_no_ledger() {
+    let [_, (server, url)] = each_deployment();
+    let mutex = client_for([url]).mutex("name").expiry(LONG).fenced();
+    mutex.held().await.unlock().await.unwrap();
+    assert_eq!(server.keys(), ["{name}:redsync:fence"]);
+    evict(&server);
+
+    // The request is on its way before the clock is read.
+    server.command(&["CLIENT", "PAUSE", "600000", "WRITE"]);
+    let late = tokio::spawn(async move { mutex.held().await.fence() });
+    wait_until("the request waits", DEADLINE, || {
+        server.info("clients").contains("blocked_clients:1")
+    });
+    let time = server.command(&["TIME"]);
+    let part = |index: usize| time.array()[index].text().parse::<u64>().unwrap();
+    server.command(&["CLIENT", "UNPAUSE"]);
+
+    assert!(u64::from(late.await.unwrap()) >= part(0) * 1_000_000 + part(1));
 }
 
 #[tokio::test(flavor = "multi_thread")]

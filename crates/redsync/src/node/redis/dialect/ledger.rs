@@ -26,7 +26,7 @@ pub(crate) enum Ledger {
     /// As `Kept`, behind a proxy that has not answered the [question](Self::question). Each script
     /// finds out whether it can use the ledger.
     Untested,
-    /// The server no longer evicts. Scripts restore what the ledger has, and add nothing to it.
+    /// The server no longer evicts. Scripts keep the ledger's entries until their leases end, and add none.
     Draining(Scope),
     /// The user may read the ledger, but not write it.
     ReadOnly(Scope),
@@ -261,10 +261,10 @@ pub(super) const PRELUDES: [&str; 4] = [
     concat!("local LEDGER, IS_DRAINING = '", key!(""), "', false\n"),
     LEDGER_IS_LAST_KEY,
     concat!("local LEDGER, IS_DRAINING = '", key!(""), "', true\n"),
-    "local LEDGER, IS_DRAINING = table.remove(KEYS), true\n",
+    "local LEDGER, IS_DRAINING = table.remove(KEYS), true; KEYS.have_own_ledger = true\n",
 ];
 pub(super) const LEDGER_IS_LAST_KEY: &str =
-    "local LEDGER, IS_DRAINING = table.remove(KEYS), false\n";
+    "local LEDGER, IS_DRAINING = table.remove(KEYS), false; KEYS.have_own_ledger = true\n";
 
 /// The index of the first prelude for a ledger that drains.
 const DRAINING: usize = 2;

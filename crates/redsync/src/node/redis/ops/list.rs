@@ -32,7 +32,7 @@ pub(crate) async fn list_page(
     let (next, names) = match find_names(route, search, from).await {
         // The locks that have their keys are listed by now.
         Err(fault) if from.starts_with(IN_LEDGER) && is_denied(&fault) => {
-            return Ok(without_ledger(route));
+            return Ok(without_ledger(route, &fault));
         }
         found => found.map_err(|fault| with_listing_rights(route, fault))?,
     };
@@ -162,10 +162,15 @@ async fn ledger_page(
 }
 
 /// Returns the last page for a user who may not scan the ledger.
-fn without_ledger(route: &Route) -> Page {
+fn without_ledger(route: &Route, denial: &NodeFault) -> Page {
     let user = route.account().acl_user();
+    let right = if is_denied_command(denial) {
+        "+zscan".to_owned()
+    } else {
+        format!("'~{KEY_PATTERN}'")
+    };
     let omission = Some(format!(
-        "{} may not list locks whose keys were evicted; run on every server: ACL SETUSER {user} +zscan",
+        "{} may not list locks whose keys were evicted; run on every server: ACL SETUSER {user} {right}",
         route.account().subject()
     ));
     Page {

@@ -21,7 +21,7 @@ end
 
 -- Returns the counter after a grant: at least one more than before, and up to the proposed fence.
 -- The proposal takes it at most a second ahead of this server's clock. A new counter is at least
--- `start`, or without that at most a second behind the clock.
+-- `start`, or without that at most a second behind the clock. See with_ledger.lua for `have_own_ledger`.
 -- 2^53: the counter is exhausted. nil: the key holds something else.
 -- Also returns the number as a text. That is usually the proposal, which saves the server a
 -- microsecond.
@@ -31,6 +31,7 @@ local function next_fence(key, proposal, now, start)
     return nil
   end
 
+  start = start or KEYS.have_own_ledger and now
   local least, wanted = counter == 0 and math.max(start or now - 1000000, 1) or counter + 1, tonumber(proposal)
   if least <= wanted and wanted <= now + 1000000 then
     return wanted, proposal

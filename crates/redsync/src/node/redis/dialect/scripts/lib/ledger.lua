@@ -2,7 +2,7 @@
 -- evicts (protocol §5). This file has its format, and the short ways for a lock that nobody else wants.
 --
 -- Needs from ledger.rs: LEDGER, the key; IS_DRAINING, true if the server no longer evicts, so that
--- scripts only take members out.
+-- scripts add no entry.
 --
 -- Each score is a deadline, in milliseconds of this server's clock. | stands for the byte 255, which no
 -- name or token has.

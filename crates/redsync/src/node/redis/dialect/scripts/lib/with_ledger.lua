@@ -13,7 +13,8 @@ local STAND_IN = '0000000000000000000000000000000000000000.000000000s@evicted'
 
 -- SAFETY RULE (protocol §9): a new counter may start a second behind the clock, so an evicted one could
 -- fall. The ledger therefore keeps each fence for this many milliseconds, also after the release. The
--- member's deadline says what the fence was, rounded up to a millisecond.
+-- member's deadline says what the fence was, rounded up to a millisecond. In a cluster, that would leave
+-- a key in each slot, so there fence.lua starts a counter at the clock instead.
 local FENCE_KEPT = 1001
 
 -- A full server refuses SET and ZADD only as a script's first write, so a harmless DEL precedes them.
@@ -89,8 +90,10 @@ local function copy_counter(lock)
   end
 
   local now, kept_until = now_millis(), math.ceil(number / 1000) + FENCE_KEPT
-  -- A counter that is far ahead of the clock must not leave a member forever.
-  if now < kept_until and kept_until <= now + left + FENCE_KEPT then
+  if kept_until > now + left then
+    -- The member must not outlast its counter, which may be far ahead of the clock.
+    try('ZREM', LEDGER, MARK .. MARK .. lock.lease)
+  elseif now < kept_until and not KEYS.have_own_ledger then
     try('ZADD', LEDGER, digits(kept_until), MARK .. MARK .. lock.lease)
   end
   return number .. ':' .. digits(now + left)
@@ -100,8 +103,8 @@ end
 local function copy(lock)
   local mark, value = lock.lease .. MARK, try('GET', lock.lease)
   local is_same, ends, deadline = value == lock.value, nil, nil
-  if IS_DRAINING then
-    -- The keys are back, and are no longer evicted.
+  if IS_DRAINING and not (lock.entry and is_same) then
+    -- An entry lasts as long as its lease, because this script may have restored only some of its keys.
     ends = nil
   elseif value == SHARED and lock.readers then
     ends, deadline = list_readers(lock)
