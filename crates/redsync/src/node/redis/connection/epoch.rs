@@ -20,9 +20,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::membership::Membership;
 use super::predecessor::{Predecessor, Predecessors, parse_incarnation};
-use super::sentinel::{LEFT_WITHIN, Sentinels};
+use super::primary::membership::Membership;
+use super::primary::sentinel::{LEFT_WITHIN, Sentinels};
 use crate::clock::node::{NodeClock, TimerInstant};
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::endpoint::Endpoint;

@@ -9,8 +9,8 @@ use tokio::task::AbortHandle;
 
 use super::capabilities::Capabilities;
 use super::epoch::PrimaryEpoch;
+use super::primary::unguarded::SentinelWatch;
 use super::promotion::OldestMarker;
-use super::reconnecting::SentinelWatch;
 use super::replicas::Rounds;
 use super::silence::{MissedWaits, Silence};
 use crate::clock::node::{CoarseInstant, TimerInstant};

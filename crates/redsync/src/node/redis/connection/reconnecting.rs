@@ -1,6 +1,6 @@
 //! Keeps one connection to a server open, and opens a new one when it is gone. `connections` has
 //! the rules, `replacement` reports a connection's faults to them, and `upgrade` looks for a better
-//! connection. `unguarded` follows the sentinels if the failover guard is off. `server_info` says what
+//! connection. `server_info` says what
 //! is known of the server, and `requests` sends the requests.
 //!
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
@@ -9,7 +9,6 @@
 mod connections;
 mod replacement;
 mod server_info;
-mod unguarded;
 mod upgrade;
 
 use std::fmt;
@@ -23,14 +22,13 @@ use tokio::task::AbortHandle;
 
 use self::connections::{Connections, Next, Task};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
-pub(crate) use self::unguarded::SentinelWatch;
 use super::capabilities::Capabilities;
 use super::dial::{DIAL_AGAIN, Dialled, Dialler};
-use super::membership::Membership;
 use super::open::Connection;
 use super::predecessor::Predecessors;
+use super::primary::membership::Membership;
+use super::primary::sentinel;
 use super::replicas::Replicas;
-use super::sentinel;
 use super::silence::Slowness;
 use super::uptime::UptimeReadings;
 use crate::clock::node::TimerInstant;

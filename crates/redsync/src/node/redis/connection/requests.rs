@@ -14,7 +14,7 @@ use super::capabilities::Probe;
 use super::epoch::PrimaryEpoch;
 use super::exchange::{Exchange, Executing};
 use super::open::Connection;
-use super::sentinel::Sentinels;
+use super::primary::sentinel::Sentinels;
 use super::silence::SecondTrip;
 use crate::clock::node::{CoarseInstant, NodeClock};
 use crate::node::NodeFault;

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::finding::{Finding, Severity};
 use crate::node::redis::config::address::{SentinelPrimary, Target};
 use crate::node::redis::config::endpoint::Endpoint;
-use crate::node::redis::connection::discovery::{IfSilent, query_all};
+use crate::node::redis::connection::primary::discovery::{IfSilent, query_all};
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Value};
 use crate::protocol::Quorum;

@@ -10,13 +10,13 @@ use tokio::runtime;
 
 use super::Shared;
 use super::connections::{Reason, State};
-use super::unguarded::follow_sentinels;
 use super::upgrade::upgrade_when_needed;
 use crate::clock::node::{CoarseInstant, TimerInstant};
 use crate::events;
 use crate::node::NodeFault;
 use crate::node::redis::connection::dial::Dialled;
 use crate::node::redis::connection::open::Connection;
+use crate::node::redis::connection::primary::unguarded::follow_sentinels;
 use crate::node::redis::connection::silence::Timeout;
 use crate::node::redis::dialect::faults::{disconnect_fault, is_for_subscriptions_only, lacks_lua};
 use crate::node::redis::wire::{ErrorReply, RequestError, Value};

@@ -146,7 +146,11 @@ impl Shared {
     }
 
     /// Returns false if `old` is no longer in use. Nothing is recorded of `new` then.
-    pub(super) fn switch(self: &Arc<Self>, old: &Arc<Connection>, new: Dialled) -> bool {
+    pub(in crate::node::redis::connection) fn switch(
+        self: &Arc<Self>,
+        old: &Arc<Connection>,
+        new: Dialled,
+    ) -> bool {
         let mut connections = self.connections.lock();
         if !connections.upgrade(old, &new.connection, TimerInstant::now()) {
             return false;

@@ -15,9 +15,9 @@ use tokio::time::timeout;
 use super::slot_records::SlotSighting;
 use super::{Cluster, slots_command};
 use crate::node::Uptime;
-use crate::node::redis::connection::discovery::query_one;
 use crate::node::redis::connection::epoch::PrimaryEpoch;
 use crate::node::redis::connection::open::Connection;
+use crate::node::redis::connection::primary::discovery::query_one;
 use crate::node::redis::connection::promotion::{
     add_hidden_promotions, oldest_marker_age, parse_owner,
 };

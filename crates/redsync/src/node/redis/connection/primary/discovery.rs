@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::addresses::Addresses;
-use super::handshake::{Established, Handshake, RawConnection};
 use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::auth::Login;
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::connection::addresses::Addresses;
+use crate::node::redis::connection::handshake::{Established, Handshake, RawConnection};
 use crate::node::redis::dialect::client::Command;
 use crate::node::redis::dialect::faults::refused;
 use crate::node::redis::wire::Value;

@@ -122,7 +122,7 @@ impl SentinelPrimary {
     }
 
     /// Returns the answer that more than half of all sentinels gave.
-    pub(super) fn majority_answer(&self, answers: &Replies) -> Option<Named> {
+    pub(crate) fn majority_answer(&self, answers: &Replies) -> Option<Named> {
         let (named, votes) = most_named(answers)?;
         (votes >= Quorum::majority_of(self.sentinels.len())).then_some(named)
     }
@@ -346,7 +346,7 @@ enum NamedPrimary {
 }
 
 /// The shortest interval between two polls.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How old the sentinels' confirmation may be when the server's reply arrives. A busy client polls
 /// more often than that, and never waits.
@@ -358,7 +358,7 @@ pub(crate) const LEFT_WITHIN: Duration = Duration::from_secs(3);
 
 /// How old the confirmation may be when a request begins, so that it is still [`RECENT`] when the
 /// reply arrives.
-pub(super) const FRESH: Duration = Duration::from_millis(1_500);
+pub(crate) const FRESH: Duration = Duration::from_millis(1_500);
 
 /// How long requests wait for the sentinels, from the start of a poll.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_millis(200);

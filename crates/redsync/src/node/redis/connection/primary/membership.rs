@@ -100,7 +100,7 @@ impl Membership {
     /// Fails if this `reply` to `CLUSTER SLOTS` shows that its `server` is in another cluster.
     ///
     /// SAFETY RULE (protocol §10): that cluster would grant locks that are held in this one.
-    pub(super) async fn refuse_stranger(
+    pub(crate) async fn refuse_stranger(
         &self,
         reply: &Value,
         server: &Endpoint,
@@ -115,7 +115,7 @@ impl Membership {
     }
 
     /// Fails if `server` is in no cluster at all, unlike the other members. It would grant every lock.
-    pub(super) fn refuse_standalone(
+    pub(crate) fn refuse_standalone(
         &self,
         shown: &ServerInfo,
         server: &Endpoint,

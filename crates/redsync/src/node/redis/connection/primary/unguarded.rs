@@ -13,12 +13,12 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{ReconnectingConnection, Shared};
 use crate::clock::node::NodeClock;
 use crate::node::redis::config::address::{Failover, SentinelPrimary, Target};
-use crate::node::redis::connection::discovery::{IdleConnections, Query};
 use crate::node::redis::connection::open::Connection;
-use crate::node::redis::connection::sentinel::{FRESH, POLL_INTERVAL, REPLY_TIMEOUT};
+use crate::node::redis::connection::primary::discovery::{IdleConnections, Query};
+use crate::node::redis::connection::primary::sentinel::{FRESH, POLL_INTERVAL, REPLY_TIMEOUT};
+use crate::node::redis::connection::reconnecting::{ReconnectingConnection, Shared};
 use crate::node::redis::dialect::slots::HostAndPort;
 use crate::node::{Answer, CONNECT_TIMEOUT};
 use crate::protocol::Instant;
@@ -40,7 +40,7 @@ pub(crate) struct SentinelWatch {
     /// The server to which the connection leads.
     server: HostAndPort,
     /// Notified at each reply, and when a new lock needs a poll.
-    pub(super) activity: Notify,
+    pub(crate) activity: Notify,
     status: watch::Sender<Status>,
 }
 
@@ -123,7 +123,7 @@ impl SentinelWatch {
 
 /// Ends after a switch to another server, or with `None` if there are no sentinels to follow.
 #[inline(never)]
-pub(super) fn follow_sentinels(
+pub(crate) fn follow_sentinels(
     shared: &Arc<Shared>,
     connection: &Arc<Connection>,
 ) -> Cold<'static, Option<()>> {
