@@ -8,10 +8,10 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use super::capabilities::Capabilities;
-use super::epoch::PrimaryEpoch;
+use super::memory::epoch::PrimaryEpoch;
+use super::memory::replicas::Rounds;
+use super::memory::slot_owner::OldestMarker;
 use super::primary::unguarded::SentinelWatch;
-use super::promotion::OldestMarker;
-use super::replicas::Rounds;
 use super::silence::{MissedWaits, Silence};
 use crate::clock::node::{CoarseInstant, TimerInstant};
 use crate::node::fault::is_transient;

@@ -25,7 +25,7 @@ use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Members, Target};
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::config::lookups::Lookups;
-use crate::node::redis::connection::predecessor::Predecessors;
+use crate::node::redis::connection::memory::predecessor::Predecessors;
 use crate::node::redis::connection::primary::discovery::{Replies, most_useful_fault};
 use crate::node::redis::connection::primary::membership::Membership;
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;

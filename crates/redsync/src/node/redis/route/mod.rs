@@ -29,11 +29,11 @@ use crate::node::redis::config::address;
 use crate::node::redis::config::credentials::CredentialsFn;
 use crate::node::redis::connection::capabilities::ProbedCapability;
 use crate::node::redis::connection::exchange::Executing;
+use crate::node::redis::connection::memory::shared_readings::UptimeReadings;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::reconnecting::{
     DEMOTED, LOGGED_OUT, ReconnectingConnection, SUBSCRIBED,
 };
-use crate::node::redis::connection::uptime::UptimeReadings;
 use crate::node::redis::dialect::client::Client;
 use crate::node::redis::dialect::info::ServerHistory;
 use crate::node::redis::dialect::pushes::{Channels, Pushes};

@@ -3,8 +3,8 @@
 use super::NO_REPLICAS;
 use crate::node::Claim;
 use crate::node::overdue::Overdue;
+use crate::node::redis::connection::memory::predecessor::Predecessor;
 use crate::node::redis::connection::open::Connection;
-use crate::node::redis::connection::predecessor::Predecessor;
 use crate::node::redis::dialect::info::field;
 use crate::node::redis::ops::extend::plain_extension;
 use crate::node::redis::wire::{Command, Value};

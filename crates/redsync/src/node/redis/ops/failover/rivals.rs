@@ -15,11 +15,11 @@ use tokio::time::timeout;
 
 use super::probe::{LeaseProbe, is_successor, read_info};
 use super::{FAILOVER, FailoverGuard, with_least_expiry};
-use crate::node::redis::connection::epoch::PrimaryEpoch;
+use crate::node::redis::connection::memory::epoch::PrimaryEpoch;
+use crate::node::redis::connection::memory::predecessor::Predecessor;
+use crate::node::redis::connection::memory::slot_owner::parse_owner;
 use crate::node::redis::connection::open::Connection;
-use crate::node::redis::connection::predecessor::Predecessor;
 use crate::node::redis::connection::primary::sentinel::LEFT_WITHIN;
-use crate::node::redis::connection::promotion::parse_owner;
 use crate::node::redis::dialect::advice;
 use crate::node::redis::wire::Command;
 use crate::node::{Claim, Extended, NodeFault};

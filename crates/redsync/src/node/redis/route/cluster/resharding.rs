@@ -15,12 +15,12 @@ use tokio::time::timeout;
 use super::slot_records::SlotSighting;
 use super::{Cluster, slots_command};
 use crate::node::Uptime;
-use crate::node::redis::connection::epoch::PrimaryEpoch;
-use crate::node::redis::connection::open::Connection;
-use crate::node::redis::connection::primary::discovery::query_one;
-use crate::node::redis::connection::promotion::{
+use crate::node::redis::connection::memory::epoch::PrimaryEpoch;
+use crate::node::redis::connection::memory::slot_owner::{
     add_hidden_promotions, oldest_marker_age, parse_owner,
 };
+use crate::node::redis::connection::open::Connection;
+use crate::node::redis::connection::primary::discovery::query_one;
 use crate::node::redis::dialect::info::field;
 use crate::node::redis::dialect::slots::{HostAndPort, SlotMap, slot_of, usual_home_slots};
 use crate::node::redis::wire::{Command, Value};

@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 
 use super::epoch::parse_setting;
-use super::open::Connection;
 use super::predecessor::parse_incarnation;
 use crate::clock::node::TimerInstant;
+use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::info::{ServerInfo, field, parse_uptime};
 use crate::node::redis::dialect::keys::marker_in_slot;
 use crate::node::redis::wire::{Command, Value};
@@ -65,7 +65,7 @@ pub(crate) async fn add_hidden_promotions(
 }
 
 /// The age of the oldest marker that names a primary, and when it was read.
-pub(super) type OldestMarker = OnceCell<(Primary<Arc<str>>, Duration, TimerInstant)>;
+pub(crate) type OldestMarker = OnceCell<(Primary<Arc<str>>, Duration, TimerInstant)>;
 
 /// Returns the age of the oldest marker in these `slots` that names `primary`. A connection reads them
 /// once, because any later marker is younger.

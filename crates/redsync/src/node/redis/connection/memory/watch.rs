@@ -8,12 +8,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::handshake::RawConnection;
 use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::Failover;
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::connection::handshake::RawConnection;
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::faults::{disconnect_before_use, unless_transient};
 use crate::node::redis::dialect::info::{self, ServerInfo};
@@ -27,7 +27,7 @@ use crate::sync::Mutex;
 use crate::sys::signs::{self, Sign};
 
 /// Watches the servers at one address. It does nothing until a client [asks](Self::add) for that.
-pub(super) struct ServerWatch {
+pub(crate) struct ServerWatch {
     failover: Failover,
     state: Mutex<State>,
 }
@@ -47,7 +47,7 @@ struct State {
 
 /// What one handshake has shown besides INFO.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Evidence {
+pub(crate) struct Evidence {
     /// See [`ServerRun::is_first`].
     is_first: bool,
     /// True for a primary that may have been a replica.
@@ -57,7 +57,7 @@ pub(super) struct Evidence {
 }
 
 impl ServerWatch {
-    pub(super) fn new(failover: Failover) -> Self {
+    pub(crate) fn new(failover: Failover) -> Self {
         Self {
             failover,
             state: Mutex::default(),
@@ -65,7 +65,7 @@ impl ServerWatch {
     }
 
     /// Adds a client. Returns true if an open connection's handshake lacks evidence that it needs.
-    pub(super) fn add(&self, watch: Watch) -> bool {
+    pub(crate) fn add(&self, watch: Watch) -> bool {
         let state = &mut *self.state.lock();
         let needs_more = !state.is_watched || (watch.pauses && state.prefix.is_none());
         if needs_more {
@@ -83,7 +83,7 @@ impl ServerWatch {
 
     /// Examines a new connection to `endpoint`, which has reached `peer`. `stats` is its reply to
     /// `INFO stats`. Only a promoted server gets further requests.
-    pub(super) async fn examine(
+    pub(crate) async fn examine(
         &self,
         open: &mut RawConnection,
         (endpoint, peer): (&Endpoint, Option<SocketAddr>),
@@ -112,7 +112,7 @@ impl ServerWatch {
     /// Records the server that the client uses from now on.
     ///
     /// SAFETY RULE (protocol §10): a client that has seen the server change needs no other evidence.
-    pub(super) fn record(&self, info: Arc<ServerInfo>, mut evidence: Evidence) {
+    pub(crate) fn record(&self, info: Arc<ServerInfo>, mut evidence: Evidence) {
         let mut state = self.state.lock();
         if let Some((earlier, known)) = state.known.take() {
             if info.continues(&earlier) {
@@ -133,7 +133,7 @@ impl ServerWatch {
     /// Returns what is known of the server, and true if it is a replica. `None` if no client pauses, or
     /// the server refuses INFO.
     #[inline]
-    pub(super) fn run(&self) -> Option<(ServerRun, bool)> {
+    pub(crate) fn run(&self) -> Option<(ServerRun, bool)> {
         let state = self.state.lock();
         let (info, evidence) = state.known.as_ref().filter(|_| state.prefix.is_some())?;
 

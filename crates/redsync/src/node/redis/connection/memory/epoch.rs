@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::predecessor::{Predecessor, Predecessors, parse_incarnation};
-use super::primary::membership::Membership;
-use super::primary::sentinel::{LEFT_WITHIN, Sentinels};
 use crate::clock::node::{NodeClock, TimerInstant};
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::connection::primary::membership::Membership;
+use crate::node::redis::connection::primary::sentinel::{LEFT_WITHIN, Sentinels};
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::faults::{
     disconnect_before_use, is_denial, is_denied, is_denied_command, is_denied_without_reason,
@@ -58,11 +58,11 @@ pub(crate) struct PrimaryEpoch {
     pub(crate) cut_off: Duration,
     pub(crate) endpoint: Endpoint,
     /// The server's INFO from the handshake.
-    pub(super) first_info: Option<ServerInfo>,
+    pub(crate) first_info: Option<ServerInfo>,
     /// True if the server has redirected the first request for the marker.
-    pub(super) began_without_marker: bool,
+    pub(crate) began_without_marker: bool,
     /// True if the server knew no slots at the handshake, so that its cluster is unknown.
-    pub(super) began_outside_cluster: bool,
+    pub(crate) began_outside_cluster: bool,
     predecessors: Arc<Predecessors>,
     /// The start of the epoch. `None` if the server did not report it.
     known: Mutex<Option<EpochStart>>,
@@ -407,7 +407,7 @@ impl PrimaryEpoch {
 
     /// Runs the script for a request that has found the epoch [stale](Self::is_stale). Returns its
     /// reply, and when it was sent. Requests share a call that is unanswered and not yet stale itself.
-    pub(super) fn send_refresh(&self, wire: &Arc<Multiplexer>) -> (Pending, protocol::Instant) {
+    pub(crate) fn send_refresh(&self, wire: &Arc<Multiplexer>) -> (Pending, protocol::Instant) {
         let now = NodeClock::now();
         let last = *self.last_refresh.lock();
         if let Some((number, sent)) = last
@@ -476,7 +476,7 @@ impl PrimaryEpoch {
 
     /// Returns true if `other`, from another connection, has found a later epoch under the same key, or
     /// has lost track of it.
-    pub(super) fn is_outdated_by(&self, other: &Self) -> bool {
+    pub(crate) fn is_outdated_by(&self, other: &Self) -> bool {
         let start = |epoch: &Self| {
             epoch
                 .known

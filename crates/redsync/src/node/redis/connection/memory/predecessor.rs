@@ -129,7 +129,7 @@ impl Predecessor {
 }
 
 /// Reads a marker's text, `RUN_ID:REPLICATION_ID:ELECTIONS STAMP`.
-pub(super) fn parse_incarnation(marker: &[u8]) -> Incarnation<&str> {
+pub(crate) fn parse_incarnation(marker: &[u8]) -> Incarnation<&str> {
     let mut fields = std::str::from_utf8(marker)
         .unwrap_or_default()
         .split([':', ' ']);

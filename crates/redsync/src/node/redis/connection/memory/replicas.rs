@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
-use super::exchange::{Exchange, Executing};
-use super::reconnecting::ReconnectingConnection;
 use crate::node::NodeFault;
 use crate::node::overdue::Overdue;
+use crate::node::redis::connection::exchange::{Exchange, Executing};
+use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::keys::marker_in_slot;
 use crate::node::redis::dialect::replies::unexpected;
@@ -145,7 +145,7 @@ impl Replicas {
 
 /// Coalesces calls of `WAIT`: one round serves all callers that arrived before it began.
 #[derive(Default)]
-pub(super) struct Rounds {
+pub(crate) struct Rounds {
     /// The number of the latest caller.
     callers: AtomicU64,
     last: Mutex<Round>,

@@ -1,0 +1,12 @@
+//! Finds out since when a server remembers its leases (protocol §10).
+//!
+//! With the failover guard, `epoch` reads the marker around each grant, `predecessor` probes the former
+//! primary, `replicas` waits for replication, and `slot_owner` serves resharding. Without it, `watch`
+//! keeps what the handshakes have shown. `shared_readings` lets callers share a reading of the uptime.
+
+pub(crate) mod epoch;
+pub(crate) mod predecessor;
+pub(crate) mod replicas;
+pub(crate) mod shared_readings;
+pub(crate) mod slot_owner;
+pub(crate) mod watch;
