@@ -12,12 +12,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use redsync::inspect::{Holder, Inspection, TimeLeft};
-use redsync::node::{
-    OwnerLabel, Payload, ServerRun, drawn_reader_token, drawn_token, this_process,
-};
+use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
 use redsync::{
     Builder, Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Token, Wait,
 };
+use redsync_proto::PauseRule;
 use redsync_proto::words::Message;
 use redsync_proto::words::in_words;
 use tokio::time::{sleep, timeout};
@@ -61,6 +60,17 @@ impl HoldPolicy {
 impl AcquireArgs {
     pub(crate) fn expiry(&self) -> Duration {
         self.expiry.unwrap_or(LockOptions::DEFAULT_EXPIRY)
+    }
+
+    /// Returns how long the nodes keep a lease.
+    fn lease(&self) -> Duration {
+        self.expiry()
+            .saturating_add(self.lock_delay.unwrap_or_default())
+    }
+
+    /// Returns true if a lease outlasts the usual pause after a restart.
+    pub(crate) fn is_long_lease(&self) -> bool {
+        self.lease() > PauseRule::LONGEST_WAIT
     }
 }
 
@@ -199,12 +209,15 @@ fn explain_refusal(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure 
     let is_withheld = error.kind() == ErrorKind::NoQuorum && error.nodes().iter().any(will_vote);
 
     let fence_advice = fence::advice(&error, &wait.client.prefix);
+    let way_out = NodeError::way_out_of_pause(error.nodes());
     let failure = Failure::from(error);
     if let Some(advice) = fence_advice {
         return failure.with_next_step(advice);
     }
     if let Some((reason, fix)) = wait.explain_long_guard().filter(|_| is_withheld) {
-        return failure.with(&reason).with_next_step(fix);
+        return failure
+            .with(&reason)
+            .with_next_step(format!("{fix}{way_out}"));
     }
 
     if will_pass {
@@ -213,7 +226,7 @@ fn explain_refusal(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure 
         } else {
             "try again after that time"
         };
-        return failure.with_next_step(step);
+        return failure.with_next_step(format!("{step}{way_out}"));
     }
 
     if failure.exit != Exit::Taken {
@@ -327,27 +340,28 @@ impl<'a> Waiting<'a> {
         })
     }
 
-    /// Returns how long the restart guard withholds the vote of a restarted node: as long as this
-    /// lock may stay closed. `None` if the guard is off.
+    /// Returns for how long this lock may stay closed, as far as a pause depends on that. `None` if no
+    /// server pauses.
     fn restart_guard(&self) -> Option<Duration> {
-        if self.client.redsync.has_default_pause() {
-            return Some(self.lease().min(ServerRun::LONGEST_WAIT));
-        }
         let at_least = match self.policy {
-            HoldPolicy::Renewed { at_least, .. } => at_least.unwrap_or_default(),
-            HoldPolicy::UntilExpiry => Duration::ZERO,
+            HoldPolicy::Renewed { at_least, .. } if self.client.redsync.has_restart_guard() => {
+                at_least
+            }
+            _ => None,
         };
-        self.client.restart_guard_for(self.lease().max(at_least))
+        self.client
+            .restart_guard_for(self.lease().max(at_least.unwrap_or_default()))
     }
 
     /// If an option makes the restart guard longer than usual, returns that option, the guard's
     /// length, and the remedy.
     fn long_guard(&self) -> Option<(&'static str, Duration, &'static str)> {
         let guard = self.restart_guard()?;
+        let has_guard = self.client.redsync.has_restart_guard();
         let max_expiry = self
             .client
             .max_expiry
-            .filter(|_| self.client.redsync.has_restart_guard());
+            .filter(|most| has_guard || *most > self.lease());
         let lease = max_expiry.unwrap_or(self.lease());
 
         let (option, remedy) = match max_expiry {
@@ -368,7 +382,18 @@ impl<'a> Waiting<'a> {
                 "use a shorter value, since redsync renews the lock for as long as the work takes",
             ),
         };
-        Some((option, max_expiry.unwrap_or(guard), remedy))
+        let is_whole =
+            has_guard || (self.policy == HoldPolicy::UntilExpiry && self.args.is_long_lease());
+        let length = max_expiry.unwrap_or(guard);
+        Some((
+            option,
+            if is_whole {
+                length
+            } else {
+                length.min(PauseRule::LONGEST_WAIT)
+            },
+            remedy,
+        ))
     }
 
     /// Returns the end of a message about restarted nodes and its fix, if an option keeps them from
@@ -382,9 +407,7 @@ impl<'a> Waiting<'a> {
 
     /// Returns how long the nodes keep a lease.
     fn lease(&self) -> Duration {
-        self.args
-            .expiry()
-            .saturating_add(self.args.lock_delay.unwrap_or_default())
+        self.args.lease()
     }
 
     /// Builds the library's lock options from the arguments, without the wait's limit.

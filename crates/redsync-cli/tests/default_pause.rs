@@ -29,17 +29,51 @@ async fn a_short_pause_does_not_count_against_try_or_wait() {
     }
 }
 
-#[test]
-fn a_try_does_not_wait_for_a_pause_of_over_30_s_and_says_how_long_it_lasts() {
-    let server = promoted();
+#[tokio::test(flavor = "multi_thread")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: abstract sockets")]
+async fn a_long_lease_waits_for_its_whole_expiry_after_a_start_without_data() {
+    let server = RedisServer::start();
+    let lock = |url: &str, name| {
+        let machine = Machine::with_urls(url).with_default_restart_guard();
+        machine.redsync(["lock", "--try", "--expiry", "1h", name])
+    };
+    lock(&server.url(), "first").exits(0);
+    let _living_client = Redsync::connect(server.url()).await.unwrap();
+    server.restart();
 
-    let outcome = machine(&server).run_sh("--try --expiry 55s job", "echo ran");
+    let outcome = lock(&server.url(), "job");
 
     outcome.exits(69);
-    outcome.stderr_has("recently restarted or failed over, so it grants no lock for");
+    outcome.stderr_has("recently restarted or failed over, so it grants no lock for 1 h");
+    outcome.stderr_has("?restart_guard=off");
     outcome.stderr_lacks("restart_guard(false)");
-    let unguarded = machine(&server).run_sh("--try --restart-guard off job", "echo ran");
-    unguarded.stdout_is("ran\n");
+    lock(&format!("{}?restart_guard=off", server.url()), "other").exits(0);
+}
+
+#[test]
+fn a_pause_does_not_prolong_the_wait_for_a_living_holder() {
+    let server = promoted();
+    server.set("job", &"a".repeat(40), Some(600_000));
+
+    let outcome = machine(&server).run_sh("--wait 300ms --expiry 60s job", "echo ran");
+
+    outcome.exits(75);
+    let status = machine(&server).redsync(["status", "other"]);
+    status.stdout_has("recently restarted or failed over");
+}
+
+#[test]
+fn the_date_of_an_old_promotion_outlasts_a_flush_in_the_users_state() {
+    let server = promoted();
+    let machine = machine(&server);
+    machine.redsync(["status", "job"]);
+    server.age_markers();
+    machine.redsync(["status", "job"]);
+
+    server.command(&["FLUSHALL"]);
+
+    let status = machine.redsync(["status", "job"]);
+    assert!(!status.stdout.contains("failed over"), "{}", status.stdout);
 }
 
 #[test]

@@ -220,9 +220,9 @@ pub enum NodeError {
         /// The option that makes the wait longer than usual.
         #[doc(hidden)]
         prolonged_by: Option<&'static str>,
-        /// True if this is the pause of a plain server, which the program has not asked for.
+        /// True for a pause that the program has not asked for, unless it has seen the server change.
         #[doc(hidden)]
-        is_by_default: bool,
+        may_be_test: bool,
     },
     /// The node did not answer in time.
     #[non_exhaustive]
@@ -449,7 +449,7 @@ impl NodeError {
             node,
             wait,
             prolonged_by: None,
-            is_by_default: false,
+            may_be_test: false,
         }
     }
 

@@ -5,8 +5,6 @@
 //! gets the lock, even if the node restarts without its data. The lock is on one node, with a
 //! queue: the other models check majorities.
 
-use std::time::Duration;
-
 use stateright::{Model, Path, Property};
 
 use crate::rules::Rule;
@@ -88,9 +86,7 @@ impl AtLeast {
             Some(Rule::QuarantinesCoverClosedLocks) => EXPIRY,
             _ => AT_LEAST.max(EXPIRY),
         };
-        let wait = time::quarantine(longest)
-            .wait(Duration::ZERO, Duration::ZERO)
-            .unwrap_or_default();
+        let wait = time::quarantine(longest).as_duration();
         (wait.as_millis() / TICK.as_millis()) as u8
     }
 }

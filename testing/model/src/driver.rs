@@ -189,7 +189,11 @@ impl<'a> Driver<'a> {
     /// Receives an answer.
     pub(crate) fn receive_answer(&mut self, node: u8, Answer { request, said }: Answer) {
         self.attempt = request.attempt;
-        let (now, index, uptime) = (self.now(), usize::from(node), self.uptime(node));
+        let (now, index, pause) = (
+            self.now(),
+            usize::from(node),
+            self.world.pause(self.uptime(node)),
+        );
         let is_grant = matches!(
             said,
             ReplyBody::Acquired(Acquired::Granted(_))
@@ -212,7 +216,7 @@ impl<'a> Driver<'a> {
             }
             ReplyBody::Acquired(Acquired::Granted(fence))
             | ReplyBody::Placed(Placed::Granted(fence)) => {
-                leases.granted(index, number, fence, uptime, now).is_ok()
+                leases.granted(index, number, fence, pause, now).is_ok()
             }
             ReplyBody::Acquired(Acquired::Taken(_) | Acquired::Uncountable) => {
                 leases.refused(index, number, now);
@@ -284,15 +288,15 @@ impl<'a> Driver<'a> {
         }
         let is_believed =
             !self.world.configuration.confirms || !self.world.keeps(Rule::ToldGrantsAreConfirmed);
-        let uptime = is_believed.then(|| self.uptime(node));
+        let pause = is_believed.then(|| self.world.pause(self.uptime(node)));
         let number = match self.world.keeps(Rule::GrantsCountFromTheirRound) {
             true => number,
             false => self.number(index),
         };
-        let mut push = self.leases().pushed(index, number, fence, uptime, now);
+        let mut push = self.leases().pushed(index, number, fence, pause, now);
         if push == Push::Stale && !self.world.keeps(Rule::StaleRoundsAreOver) {
             let newest = self.number(index);
-            push = self.leases().pushed(index, newest, fence, uptime, now);
+            push = self.leases().pushed(index, newest, fence, pause, now);
         }
         match push {
             Push::Counts | Push::EndsWithRelease => {}

@@ -2,11 +2,11 @@
 //!
 //! Two processes take the lock again and again. One that leaves is followed by a new one, which has met
 //! no server. A former primary serves its connected clients for as long as the rules assume. The real
-//! [`ServerRun`] decides whether a grant counts. Requests take no time: the main model checks their delays.
+//! [`PauseRule`] decides whether a grant counts. Requests take no time: the main model checks their delays.
 
 use std::time::Duration;
 
-use redsync_proto::ServerRun;
+use redsync_proto::{PauseMode, PauseRule, ServerRun, Uptime};
 use stateright::{Model, Path, Property};
 
 use crate::rules::Rule;
@@ -16,7 +16,7 @@ const NAMES: [&str; 2] = ["A", "B"];
 
 const EXPIRY: u8 = 3;
 
-const RIVAL_TICKS: u8 = ServerRun::RIVAL_TIME.as_secs() as u8;
+const RIVAL_TICKS: u8 = PauseRule::RIVAL_TIME.as_secs() as u8;
 
 /// The last tick at which the server may be replaced.
 const LAST_CHANGE: u8 = EXPIRY;
@@ -39,6 +39,8 @@ pub(crate) struct State {
     /// True if the address is loopback.
     is_local: bool,
     hides_uptime: bool,
+    /// True if B's expiry is shorter than A's, and both have set `max_expiry`.
+    has_max_expiry: bool,
     /// The lock's key on the first and the second server: its owner, and the tick at which it expires.
     keys: [Option<(usize, u8)>; 2],
     /// When and how the second server took the address.
@@ -105,13 +107,14 @@ impl Restart {
                 .min(),
             is_first: state.is_local && !is_other_met,
             since_promotion: change.and(state.marker).map(ago),
+            ..ServerRun::default()
         };
         match self.broken {
             Some(Rule::YoungServersPause) => run.age = client.reconnected_at.map(ago),
             Some(Rule::OnlyFirstServersAreSpared) => run.is_first = state.is_local,
             Some(Rule::PromotedServersPause) => run.since_promotion = None,
             Some(Rule::FormerPrimariesAreAwaited) => {
-                run.since_promotion = run.since_promotion.map(|it| it + ServerRun::RIVAL_TIME);
+                run.since_promotion = run.since_promotion.map(|it| it + PauseRule::RIVAL_TIME);
             }
             Some(Rule::OtherRunIdsPause) => run.age = uptime,
             _ => {}
@@ -121,7 +124,8 @@ impl Restart {
 
     /// Sends one client's request to its `server`, and applies the reply.
     fn request(self, state: &mut State, index: usize, server: usize) {
-        let (client, until) = (state.clients[index], state.now + EXPIRY);
+        let expiry = EXPIRY - u8::from(state.has_max_expiry && index == 1);
+        let (client, until) = (state.clients[index], state.now + expiry);
         let owner = state.keys[server].map(|(owner, _)| owner);
         if client.valid_until.is_some() {
             // Renewals never wait. A holder whose renewal is refused has lost the lock.
@@ -138,12 +142,15 @@ impl Restart {
 
         // A waiter keeps the key even if it ignores the grant.
         state.keys[server] = Some((index, until));
-        let quarantine = match self.broken {
-            Some(Rule::PausesOutlastLeases) => time::quarantine(EXPIRY - 1),
-            _ => time::quarantine(EXPIRY),
+        let (lease, max_expiry) = match self.broken {
+            Some(Rule::PausesOutlastLeases) => (EXPIRY - 1, None),
+            Some(Rule::PausesCoverMaxExpiry) => (expiry, None),
+            _ => (expiry, state.has_max_expiry.then_some(EXPIRY)),
         };
-        let uptime = self.evidence(state, client).uptime(quarantine);
-        if quarantine.vote(uptime, Duration::ZERO).is_err() {
+        let (lease, max_expiry) = ((time::expiry(lease), None), max_expiry.map(time::expiry));
+        let rule = PauseRule::new(PauseMode::Default, lease, max_expiry, time::drift);
+        let pause = rule.pause(Some(self.evidence(state, client)), Uptime::Unbroken);
+        if pause.vote(Duration::ZERO).is_err() {
             state.has_needless_wait |= state.is_local && server == 0;
             return;
         }
@@ -210,7 +217,16 @@ impl Model for Restart {
             hides_uptime,
             ..State::default()
         };
-        vec![state(false, false), state(true, false), state(false, true)]
+        let mixed = State {
+            has_max_expiry: true,
+            ..State::default()
+        };
+        vec![
+            state(false, false),
+            state(true, false),
+            state(false, true),
+            mixed,
+        ]
     }
 
     fn actions(&self, state: &State, steps: &mut Vec<Step>) {

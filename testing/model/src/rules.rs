@@ -80,6 +80,8 @@ rules! {
     // What guards the clients of a single server by default.
     PausesOutlastLeases, "short-pause", in "one-restarts",
         "a pause lasts as long as a lease", "it ends a tick earlier";
+    PausesCoverMaxExpiry, "max-expiry-ignored", in "one-restarts",
+        "it lasts for max_expiry if that is set", "it lasts for the caller's own expiry";
     YoungServersPause, "restart-unnoticed", in "one-restarts",
         "a young server grants nothing", "a new client trusts it";
     OnlyFirstServersAreSpared, "local-servers-are-spared", in "one-restarts",

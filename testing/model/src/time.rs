@@ -26,16 +26,19 @@ pub(crate) fn instant(tick: u8) -> Instant {
 /// The library's quarantine for leases whose expiry and drift add up to `ticks`, which must be at
 /// least 1.
 pub(crate) fn quarantine(ticks: u8) -> Quarantine {
-    // The drift with a factor of zero. Taking it off the expiry lets the quarantine end on a whole
-    // tick.
+    Quarantine::of(expiry(ticks), drift(expiry(ticks)))
+}
+
+/// The expiry that lasts for `ticks` together with its [`drift`].
+pub(crate) fn expiry(ticks: u8) -> Expiry {
     const LEAST_DRIFT: Duration = Duration::from_millis(2);
-    let expiry = Expiry::new(TICK * u32::from(ticks) - LEAST_DRIFT)
-        .expect("a tick is longer than the drift");
+    Expiry::new(TICK * u32::from(ticks) - LEAST_DRIFT).expect("a tick is longer than the drift")
+}
+
+/// The drift with a factor of zero.
+pub(crate) fn drift(expiry: Expiry) -> Drift {
     let factor = DriftFactor::new(0.0).expect("zero is in the range");
-    Quarantine::of(
-        expiry,
-        Drift::of(expiry, factor).expect("a tick is longer than twice the drift"),
-    )
+    Drift::of(expiry, factor).expect("the expiry is longer than its drift")
 }
 
 /// A node's clock at `tick`.

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use redsync_proto::leases::{LeaseTerm, Leases};
-use redsync_proto::{Drift, DriftFactor, Expiry, Fence, Instant, LeaseEnds, Quarantine, Quorum};
+use redsync_proto::{
+    Drift, DriftFactor, Expiry, Fence, Instant, LeaseEnds, Pause, Quarantine, Quorum, Uptime,
+};
 
 use crate::client::{Attempt, Client};
 use crate::configuration::{Configuration, Faults};
@@ -97,8 +99,16 @@ impl World {
 
     /// A token that no node has.
     pub(crate) fn leases(&self) -> Leases {
-        let is_guarded = self.quorum.nodes() > 1 && self.keeps(Rule::RestartsAreGuarded);
-        Leases::new(self.quorum, is_guarded.then_some(self.quarantine))
+        Leases::new(self.quorum)
+    }
+
+    /// The pause of a node that reports this `uptime`.
+    pub(crate) fn pause(&self, uptime: Uptime) -> Pause {
+        if self.quorum.nodes() > 1 && self.keeps(Rule::RestartsAreGuarded) {
+            self.quarantine.pause(uptime)
+        } else {
+            Pause::None
+        }
     }
 
     pub(crate) fn first(&self) -> State {

@@ -167,7 +167,7 @@ impl Node for Connection {
         Some(ServerRun {
             age,
             is_first: age.is_none(),
-            since_promotion: None,
+            ..ServerRun::default()
         })
     }
 

@@ -1,16 +1,19 @@
 //! Keeps the default pause of a single server from counting against `--try` and `--wait`. They limit
 //! the wait for a holder, and a scheduler's call should not fail because the server has just started.
 
+use std::cell::Cell;
+use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use redsync::{Error, ErrorKind, NodeError, Wait};
+use redsync_proto::PauseRule;
 use tokio::time::sleep;
 
-use super::Waiting;
+use super::{INSPECT_INTERVAL, Waiting};
 
 impl Waiting<'_> {
-    /// Calls `locking` with the limit of the arguments. If a short pause has used up some of that limit,
-    /// calls it again after the pause, with the time that it has lost.
+    /// Calls `locking` with the limit of the arguments. If a pause has used up some of that limit while the
+    /// lock was free, calls it again with the time that it has lost.
     pub(super) async fn outlast_pauses<T>(
         &self,
         locking: impl AsyncFn(Wait) -> Result<T, Error>,
@@ -21,51 +24,60 @@ impl Waiting<'_> {
             None => return locking(Wait::forever()).await,
         };
 
-        let mut paused = Duration::ZERO;
+        let mut first_pause = None;
         loop {
-            let began = Instant::now();
+            let (began, lost) = (Instant::now(), Cell::default());
             // A try uses `lock` too, because `try_lock` does not return the holder.
             let wait = match limit {
                 Duration::ZERO => Wait::tries(1),
                 limit => Wait::up_to(limit).with_whole_first_try(),
             };
-            let error = match locking(wait).await {
-                Err(error) if may_be_due_to_pause(&error, limit) => error,
-                outcome => return outcome,
+            let error = tokio::select! {
+                biased;
+                outcome = locking(wait) => match outcome {
+                    Ok(locked) => return Ok(locked),
+                    Err(error) => error,
+                },
+                never = self.count_free_pause(&lost), if !limit.is_zero() => match never {},
             };
 
-            let took = began.elapsed();
-            let Some((overlap, left)) = self.pause_since(took) else {
-                return Err(error);
+            limit = limit.min(lost.get());
+            let is_default = self.client.redsync.has_default_pause();
+            let left = match error.nodes() {
+                [
+                    NodeError::Withheld {
+                        wait: Some(left), ..
+                    },
+                ] if is_default => *left,
+                _ if error.kind() == ErrorKind::Taken && !limit.is_zero() => continue,
+                _ => return Err(error),
             };
-            paused += overlap + left;
-            if paused > LONGEST_PAUSE {
+            // A server that restarts again and again must not keep the call forever.
+            if first_pause.get_or_insert_with(Instant::now).elapsed() + left > PauseRule::LONGEST {
                 return Err(error);
             }
-
-            limit = limit.saturating_sub(took.saturating_sub(overlap));
-            sleep(left + MARGIN).await;
+            let interval = INSPECT_INTERVAL.saturating_sub(began.elapsed());
+            sleep(interval.min(left + MARGIN)).await;
         }
     }
 
-    /// Returns how much of the last `time` was a pause, and how much of that pause is left. `None` if
-    /// there was none in that time.
-    fn pause_since(&self, time: Duration) -> Option<(Duration, Duration)> {
-        let pause = self.client.redsync.default_pause(self.lease())?;
-        let since_its_end = pause.age.saturating_sub(pause.length);
-        let overlap = pause.age.min(time).checked_sub(since_its_end)?;
-        Some((overlap, pause.length.saturating_sub(pause.age)))
+    /// Adds to `time` for how long only the pause keeps the lock from being granted.
+    async fn count_free_pause(&self, time: &Cell<Duration>) -> Infallible {
+        // The first request connects, and so finds the pause.
+        sleep(MARGIN).await;
+        loop {
+            if let Some(left) = self.client.redsync.default_pause(self.lease())
+                && let (_, Ok(inspection)) = self.inspect().await
+                && inspection
+                    .holder()
+                    .is_none_or(|it| self.tokens.contains(it.token()))
+            {
+                time.set(time.get() + left.min(INSPECT_INTERVAL));
+            }
+            sleep(INSPECT_INTERVAL).await;
+        }
     }
 }
-
-/// A try that finds a holder has its answer. A wait may have needed the time of the pause.
-fn may_be_due_to_pause(error: &Error, limit: Duration) -> bool {
-    let is_withheld = matches!(error.nodes(), [NodeError::Withheld { .. }]);
-    is_withheld || (error.kind() == ErrorKind::Taken && !limit.is_zero())
-}
-
-/// A call waits out pauses of this length in all.
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 
 /// The next request must be sent after the pause's end.
 const MARGIN: Duration = Duration::from_millis(50);

@@ -91,6 +91,19 @@ impl LocalStore {
         Some(home.join("redsync")).filter(|directory| directory.is_dir())
     }
 
+    /// Returns this user's directory, and creates it if necessary.
+    pub(crate) fn user_directory() -> Option<PathBuf> {
+        Self::existing_user_directory().or_else(|| {
+            let created = Self::for_this_user(&Report::new(false, true)).ok()?;
+            Some(created.directory().to_owned())
+        })
+    }
+
+    /// Returns the file that says when servers were promoted.
+    pub(crate) fn file_of_dates() -> Option<PathBuf> {
+        Some(Self::user_directory()?.join("primaries"))
+    }
+
     /// Returns the store shared by all users of this machine, and its node.
     pub(crate) fn for_this_machine() -> (Self, SqliteNode) {
         let node = SqliteNode::for_all_users();

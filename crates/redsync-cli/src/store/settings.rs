@@ -17,6 +17,8 @@ use crate::store::prefix;
 pub(crate) struct Settings {
     pub(crate) prefix: Option<String>,
     pub(crate) restart_guard: Option<bool>,
+    /// True if no process will put this call's lease back after a restart. No file or variable sets this.
+    pub(crate) is_unattended: bool,
     pub(crate) max_expiry: Option<Duration>,
     pub(crate) confirm_grants: Option<bool>,
 }
@@ -49,6 +51,7 @@ impl Settings {
         Self {
             prefix: self.prefix.or_else(|| other.prefix.clone()),
             restart_guard: self.restart_guard.or(other.restart_guard),
+            is_unattended: false,
             max_expiry: self.max_expiry.or(other.max_expiry),
             confirm_grants: self.confirm_grants.or(other.confirm_grants),
         }
@@ -60,6 +63,9 @@ impl Settings {
             redsync::Redsync::builder().prefix(self.prefix.as_deref().unwrap_or_default());
         if let Some(guard) = self.restart_guard {
             builder = builder.restart_guard(guard);
+        }
+        if self.is_unattended {
+            builder = builder.unattended();
         }
         if let Some(expiry) = self.max_expiry {
             builder = builder.max_expiry(expiry);

@@ -42,6 +42,7 @@ impl Settings {
         let mut own = Self {
             prefix: prefix::get(given),
             restart_guard: given.restart_guard.map(is_on),
+            is_unattended: false,
             max_expiry: given.max_expiry,
             confirm_grants: None,
         };

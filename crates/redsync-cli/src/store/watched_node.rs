@@ -3,12 +3,11 @@
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Duration;
 
-use redsync::inspect::{Holder, Search};
+use redsync::inspect::Search;
 use redsync::node::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, IfFree, Listener, Look, Node,
-    NodeFault, Offer, Offered, Page, Place, Released, ServerRun, Succession, Uptime,
+    NodeFault, Page, Place, Released, Succession, Uptime,
 };
 use redsync::redis::RedisNode;
 use redsync::{LockName, Token};
@@ -55,27 +54,17 @@ pub(crate) const fn is_reply(fault: &NodeFault) -> bool {
     matches!(fault.kind(), FaultKind::Refused | FaultKind::Nonsense)
 }
 
-// A default method would turn off a part of the node, such as the restart guard after a failover.
-#[deny(clippy::missing_trait_methods)]
 impl Node for WatchedNode {
+    fn inner(&self) -> Option<&dyn Node> {
+        Some(&self.node)
+    }
+
     fn identity(&self) -> Answer<'_, String> {
         self.node.identity()
     }
 
-    fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
-        self.node.connecting(name)
-    }
-
-    fn checking_primary(&self) -> Option<Answer<'_, ()>> {
-        self.node.checking_primary()
-    }
-
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
         self.node.uptime(name)
-    }
-
-    fn may_fail_over(&self) -> bool {
-        self.node.may_fail_over()
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {
@@ -107,20 +96,8 @@ impl Node for WatchedNode {
         self.node.release(name, token, succession)
     }
 
-    fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
-        self.node.recall(name, token, succession, age);
-    }
-
-    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
-        self.node.offer(client, offer)
-    }
-
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
         self.node.inspect(name)
-    }
-
-    fn holders<'a>(&'a self, names: &'a [LockName]) -> Option<Answer<'a, Vec<Option<Holder>>>> {
-        self.node.holders(names)
     }
 
     fn list<'a>(&'a self, search: &'a Search, from: &'a str) -> Answer<'a, Page> {
@@ -129,14 +106,6 @@ impl Node for WatchedNode {
 
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
         self.node.listen(client, listener);
-    }
-
-    fn server_run(&self) -> Option<ServerRun> {
-        self.node.server_run()
-    }
-
-    fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<redsync::clock::TokioClock>>> {
-        self.node.paused_clock()
     }
 }
 

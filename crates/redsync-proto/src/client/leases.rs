@@ -26,13 +26,11 @@ use core::time::Duration;
 pub use self::acquire::{LeaseTerm, Push};
 pub use self::requests::RequestNumber;
 use self::requests::{Kind, RequestState, Requests};
-use crate::{Fence, Instant, LeaseEnds, Quarantine, Quorum};
+use crate::{Fence, Instant, LeaseEnds, Quorum};
 
 /// One token's leases on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Leases {
-    /// How long votes of restarted nodes are withheld, if they are.
-    quarantine: Option<Quarantine>,
     ends: LeaseEnds,
     nodes: Box<[LeaseRecord]>,
     requests: Requests,
@@ -73,11 +71,9 @@ pub enum NextMove {
 }
 
 impl Leases {
-    /// Creates the state of a token that no node has yet. With a `quarantine`, votes of restarted
-    /// nodes are withheld.
-    pub fn new(quorum: Quorum, quarantine: Option<Quarantine>) -> Self {
+    /// Creates the state of a token that no node has yet.
+    pub fn new(quorum: Quorum) -> Self {
         Self {
-            quarantine,
             ends: LeaseEnds::none(quorum),
             nodes: vec![LeaseRecord::default(); quorum.nodes()].into(),
             requests: Requests::for_nodes(quorum.nodes()),

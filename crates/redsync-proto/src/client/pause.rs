@@ -1,14 +1,16 @@
-//! Decides for how long a client's only server grants nothing, because it may have forgotten a lease.
+//! Decides for how long a server that may have forgotten its leases grants none (protocol §10).
 //!
-//! This is the default, and it is milder than the restart guard: it needs no request, it lasts one
-//! minute at most, and it spares a server that seems to be the first at a local address. The node
-//! collects the evidence during its handshake (protocol §10).
+//! A pause lasts L + W. W is the longest lease. L is the time for which a former primary may go on
+//! granting: none after a start, [`RIVAL_TIME`](PauseRule::RIVAL_TIME) after a promotion, and what the
+//! node reports under the failover guard. Locks, inspections and `doctor` all ask a [`PauseRule`].
 
+use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::{Quarantine, Uptime};
+use crate::words::Message;
+use crate::{Drift, DriftFactor, Expiry, InvalidOption, Quarantine, Uptime, Withheld};
 
-/// What a node's handshakes have shown of its server. All times are lower bounds.
+/// What a node knows of its server without a request. All times are lower bounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServerRun {
     /// How long ago the server started, or the client saw it replace another. `None` if it hides that.
@@ -20,132 +22,222 @@ pub struct ServerRun {
     /// How long ago the server was promoted. `None` if it was not, or hides that.
     #[doc(hidden)]
     pub since_promotion: Option<Duration>,
+    /// True if the server is known to have started from an append-only file that had data.
+    #[doc(hidden)]
+    pub has_kept_data: bool,
+    /// True if the client has seen the restart or the promotion itself.
+    #[doc(hidden)]
+    pub is_witnessed: bool,
+    /// The parameter `restart_guard` of the server's URL.
+    #[doc(hidden)]
+    pub restart_guard: Option<bool>,
 }
 
-/// A period in which a server grants nothing. It may be over.
+/// Which evidence makes a server pause. A later mode needs more of it from a node's handshakes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PauseMode {
+    /// None does.
+    Off,
+    /// The restart guard: each grant needs the node's uptime, and no server is spared.
+    Guard,
+    /// What the handshakes have shown. It spares the first server at a local address. W is one minute at
+    /// most, because a living holder puts its lease back.
+    Default,
+    /// As `Default`, for leases that outlive their process. Nobody puts those back, so W has no limit after
+    /// a start without data.
+    Unattended,
+}
+
+/// What chooses a client's [`PauseMode`], besides its setting.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Setup {
+    /// The number of nodes.
+    pub nodes: usize,
+    /// True if any node has the failover guard.
+    pub may_fail_over: bool,
+    /// True for Go's interface, which grants on several new servers as it does on one.
+    pub is_go: bool,
+    /// True if the client's leases outlive its process.
+    pub is_unattended: bool,
+}
+
+impl PauseMode {
+    /// Returns the mode of a client. `setting` is its `restart_guard`. Without one, those of its `urls` count.
+    ///
+    /// # Errors
+    ///
+    /// If they do, and only some of them turn the guard off.
+    pub fn of(
+        setting: Option<bool>,
+        urls: impl Iterator<Item = Option<bool>> + Clone,
+        setup: Setup,
+    ) -> Result<Self, InvalidOption> {
+        let is_off = |url: Option<bool>| url == Some(false);
+        if setting.is_none() && urls.clone().any(is_off) && !urls.clone().all(is_off) {
+            let reason =
+                Message::new("the URLs disagree, because only some have restart_guard=off");
+            let reason = reason.with_fix("give all of them the same value");
+            return Err(InvalidOption::from_message("restart_guard", reason));
+        }
+
+        let unset = match setup {
+            _ if setup.may_fail_over || (setup.nodes > 1 && !setup.is_go) => Self::Guard,
+            _ if setup.is_unattended => Self::Unattended,
+            _ => Self::Default,
+        };
+        Ok(unset.unless_set(setting.or(urls.flatten().next())))
+    }
+
+    /// Returns the mode of a lock with this `restart_guard`.
+    #[must_use]
+    pub const fn unless_set(self, restart_guard: Option<bool>) -> Self {
+        match restart_guard {
+            None => self,
+            Some(true) => Self::Guard,
+            Some(false) => Self::Off,
+        }
+    }
+
+    /// Returns true if nobody has asked for the pause.
+    pub const fn is_default(self) -> bool {
+        matches!(self, Self::Default | Self::Unattended)
+    }
+}
+
+/// The rule for one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pause {
-    /// How long ago it began.
-    pub age: Duration,
-    /// How long it lasts in all.
-    pub length: Duration,
+pub struct PauseRule {
+    mode: PauseMode,
+    longest_lease: Quarantine,
 }
 
-#[doc(hidden)]
-impl ServerRun {
+impl PauseRule {
     /// For how long a former primary is assumed to go on granting after a promotion.
     pub const RIVAL_TIME: Duration = Duration::from_secs(12);
 
-    /// The longest wait for forgotten leases to expire.
+    /// The limit of W, where that has one.
     pub const LONGEST_WAIT: Duration = Duration::from_secs(60);
 
-    /// Returns the pause that ends last, for leases with this `quarantine`.
+    /// The longest pause with that limit.
+    pub const LONGEST: Duration = Self::RIVAL_TIME.saturating_add(Self::LONGEST_WAIT);
+
+    /// Returns the rule for a lock with this `lease`, which may stay closed for `hold`. `drift` gives the
+    /// allowance for the longest lease.
     ///
-    /// SAFETY RULE (protocol §10): a young server may have lost leases, unless it is the first. A
-    /// promoted one may also lack those that its former primary goes on granting.
-    pub fn pause(self, quarantine: Quarantine) -> Option<Pause> {
-        let wait = quarantine.as_duration().min(Self::LONGEST_WAIT);
-        let after_start = self.age.filter(|_| !self.is_first);
-        let after_start = after_start.map(|age| Pause { age, length: wait });
-        let after_promotion = self.since_promotion.map(|age| Pause {
-            age,
-            length: Self::RIVAL_TIME + wait,
-        });
-
-        match (after_start, after_promotion) {
-            (Some(start), Some(promotion))
-                if start.age.saturating_add(Self::RIVAL_TIME) < promotion.age =>
-            {
-                after_start
-            }
-            _ => after_promotion.or(after_start),
+    /// SAFETY RULE (protocol §10): that is `max_expiry`. Without it, the other clients are assumed to use
+    /// the same options.
+    #[inline]
+    pub fn new(
+        mode: PauseMode,
+        (lease, hold): (Expiry, Option<Expiry>),
+        max_expiry: Option<Expiry>,
+        drift: impl FnOnce(Expiry) -> Drift,
+    ) -> Self {
+        let hold = hold.filter(|_| mode == PauseMode::Guard);
+        let longest = max_expiry.max(hold).map_or(lease, |it| it.max(lease));
+        Self {
+            mode,
+            longest_lease: Quarantine::of(longest, drift(longest)),
         }
     }
 
-    /// Returns the uptime with which `quarantine` withholds votes until the [pause](Self::pause) ends.
-    pub fn uptime(self, quarantine: Quarantine) -> Uptime {
-        let Some(pause) = self.pause(quarantine) else {
-            return Uptime::Unbroken;
-        };
-
-        let head_start = pause.age.saturating_add(quarantine.as_duration());
-        match head_start.checked_sub(pause.length) {
-            Some(uptime) => Uptime::AtLeast(uptime),
-            None => Uptime::Contested(pause.length - head_start),
-        }
+    /// Returns the rule with the default drift factor. `None` if no lock can have this `lease`.
+    pub fn usual(mode: PauseMode, lease: Duration, max_expiry: Option<Expiry>) -> Option<Self> {
+        let drift = |expiry| Drift::of(expiry, DriftFactor::default()).ok();
+        let lease = Expiry::new(lease).ok()?;
+        let drift = drift(max_expiry.map_or(lease, |most| most.max(lease)))?;
+        Some(Self::new(mode, (lease, None), max_expiry, |_| drift))
     }
 
-    /// Returns the uptime for the restart guard, if the node has `reported` another one.
+    /// Returns which evidence counts.
+    pub const fn mode(self) -> PauseMode {
+        self.mode
+    }
+
+    /// Returns true if [`pause`](Self::pause) needs the uptime that the node reports after a grant.
+    pub const fn is_guard(self) -> bool {
+        matches!(self.mode, PauseMode::Guard)
+    }
+
+    /// Returns the pause of a node that knows this of its server's `run`, and has `reported` this uptime.
     ///
     /// SAFETY RULE (protocol §10): the guard never ends before the default's pause.
-    pub fn uptime_under_guard(self, quarantine: Quarantine, reported: Uptime) -> Uptime {
-        match (self.uptime(quarantine), reported) {
-            (Uptime::AtLeast(own), Uptime::AtLeast(reported)) => Uptime::AtLeast(own.min(reported)),
-            (own @ Uptime::Contested(_), Uptime::AtLeast(_)) => own,
-            _ => reported,
+    #[inline]
+    pub fn pause(self, run: Option<ServerRun>, reported: Uptime) -> Pause {
+        let shown = || run.map_or(Pause::None, |run| self.shown_by(run));
+        match self.mode {
+            PauseMode::Off => Pause::None,
+            PauseMode::Guard => shown().max(self.longest_lease.pause(reported)),
+            PauseMode::Default | PauseMode::Unattended => shown(),
         }
+    }
+
+    /// SAFETY RULE (protocol §10): a young server may have lost leases, unless it is the first. A
+    /// promoted one may also lack those that its former primary goes on granting.
+    fn shown_by(self, run: ServerRun) -> Pause {
+        let whole = self.longest_lease.as_duration();
+        let wait = whole.min(Self::LONGEST_WAIT);
+        let began_empty = !run.has_kept_data && run.since_promotion.is_none();
+        let after_start = match self.mode {
+            PauseMode::Unattended if began_empty => whole,
+            _ => wait,
+        };
+
+        let pause = |age: Option<Duration>, length| {
+            age.map_or(Pause::None, |age| Pause::since(age, length))
+        };
+        pause(run.age.filter(|_| !run.is_first), after_start)
+            .max(pause(run.since_promotion, Self::RIVAL_TIME + wait))
+    }
+}
+
+/// The period in which a server grants nothing. Of two pauses, the greater one ends later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pause {
+    /// There was none.
+    None,
+    /// It ended so long ago.
+    Over(Reverse<Duration>),
+    /// It ends after this time.
+    Left(Duration),
+    /// The node does not say how long it has been up.
+    Unknown,
+}
+
+impl Pause {
+    /// Returns the pause of this `length` that began `ago`.
+    pub fn since(ago: Duration, length: Duration) -> Self {
+        match ago.checked_sub(length) {
+            Some(over) => Self::Over(Reverse(over)),
+            None => Self::Left(length - ago),
+        }
+    }
+
+    /// Returns the time until its end, if that is known and yet to come.
+    pub const fn left(self) -> Option<Duration> {
+        match self {
+            Self::Left(left) => Some(left),
+            Self::None | Self::Over(_) | Self::Unknown => None,
+        }
+    }
+
+    /// Checks a grant whose request was sent `ago`.
+    ///
+    /// # Errors
+    ///
+    /// [`Withheld`] unless the pause was over by then.
+    #[inline]
+    pub fn vote(self, ago: Duration) -> Result<(), Withheld> {
+        let wait = match self {
+            Self::None => return Ok(()),
+            Self::Over(Reverse(over)) if over >= ago => return Ok(()),
+            Self::Over(_) => Some(Duration::ZERO),
+            Self::Left(left) => Some(left),
+            Self::Unknown => None,
+        };
+        Err(Withheld { wait })
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{Drift, DriftFactor, Expiry};
-
-    /// Returns the whole seconds for which a lock with this `expiry` still waits.
-    fn wait(expiry: u64, uptime: impl Fn(Quarantine) -> Uptime) -> Option<u64> {
-        let expiry = Expiry::new(secs(expiry)).unwrap();
-        let drift = Drift::of(expiry, DriftFactor::new(0.0).unwrap()).unwrap();
-        let quarantine = Quarantine::of(expiry, drift);
-        let withheld = quarantine.vote(uptime(quarantine), Duration::ZERO).err()?;
-        Some(withheld.wait?.as_secs())
-    }
-
-    fn run(age: u64, since_promotion: Option<u64>) -> ServerRun {
-        ServerRun {
-            age: Some(secs(age)),
-            is_first: false,
-            since_promotion: since_promotion.map(secs),
-        }
-    }
-
-    const fn secs(seconds: u64) -> Duration {
-        Duration::from_secs(seconds)
-    }
-
-    #[test]
-    fn a_young_server_pauses_for_one_expiry_and_one_minute_at_most() {
-        assert_eq!(wait(8, |it| run(3, None).uptime(it)), Some(5));
-        assert_eq!(wait(8, |it| run(9, None).uptime(it)), None);
-        assert_eq!(wait(3_600, |it| run(3, None).uptime(it)), Some(57));
-        assert_eq!(wait(3_600, |it| run(60, None).uptime(it)), None);
-    }
-
-    #[test]
-    fn a_first_server_and_one_that_hides_its_age_do_not_pause() {
-        let first = ServerRun {
-            is_first: true,
-            ..run(0, None)
-        };
-        assert_eq!(wait(8, |it| first.uptime(it)), None);
-        assert_eq!(wait(8, |it| ServerRun::default().uptime(it)), None);
-    }
-
-    #[test]
-    fn a_promotion_adds_12_s_and_the_later_end_counts() {
-        assert_eq!(wait(8, |it| run(900, Some(0)).uptime(it)), Some(20));
-        assert_eq!(wait(8, |it| run(900, Some(15)).uptime(it)), Some(5));
-        assert_eq!(wait(8, |it| run(1, Some(15)).uptime(it)), Some(7));
-        assert_eq!(wait(3_600, |it| run(900, Some(0)).uptime(it)), Some(72));
-    }
-
-    #[test]
-    fn the_guard_keeps_its_whole_wait_and_gains_that_after_a_promotion() {
-        let guarded = |age, promoted| {
-            move |it| run(age, promoted).uptime_under_guard(it, Uptime::AtLeast(secs(age)))
-        };
-        assert_eq!(wait(70, guarded(0, None)), Some(70));
-        assert_eq!(wait(8, guarded(900, Some(0))), Some(20));
-        assert_eq!(wait(8, guarded(900, Some(15))), Some(5));
-    }
-}
+mod tests;

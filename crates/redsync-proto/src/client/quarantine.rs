@@ -4,7 +4,7 @@
 
 use core::time::Duration;
 
-use crate::{Drift, Expiry};
+use crate::{Drift, Expiry, Pause};
 
 /// How long a node has certainly remembered every lease that it granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,30 +45,15 @@ impl Quarantine {
         self.0
     }
 
-    /// Checks the vote of a node that has been up for `uptime`, on a request that was sent `ago`.
-    ///
-    /// # Errors
-    ///
-    /// [`Withheld`] if the vote does not count.
-    pub fn vote(self, uptime: Uptime, ago: Duration) -> Result<(), Withheld> {
+    /// Returns the pause of a node that has been up for `uptime`.
+    #[inline]
+    pub fn pause(self, uptime: Uptime) -> Pause {
         match uptime {
-            Uptime::Unbroken => Ok(()),
-            Uptime::AtLeast(uptime) => match self.wait(uptime, ago) {
-                None => Ok(()),
-                wait => Err(Withheld { wait }),
-            },
-            Uptime::Contested(left) => Err(Withheld {
-                wait: Some(self.0.saturating_add(left)),
-            }),
-            Uptime::Unknown => Err(Withheld { wait: None }),
+            Uptime::Unbroken => Pause::None,
+            Uptime::AtLeast(uptime) => Pause::since(uptime, self.0),
+            Uptime::Contested(left) => Pause::Left(self.0.saturating_add(left)),
+            Uptime::Unknown => Pause::Unknown,
         }
-    }
-
-    /// Returns how much of the quarantine is left for a node that has been up for `uptime`. `None`
-    /// if its vote counts, because the quarantine was already over when the request was sent,
-    /// `ago`.
-    pub fn wait(self, uptime: Duration, ago: Duration) -> Option<Duration> {
-        (uptime < self.0.saturating_add(ago)).then(|| self.0.saturating_sub(uptime))
     }
 }
 
@@ -84,20 +69,12 @@ mod tests {
         let expiry = Expiry::new(8 * SECOND).unwrap();
         let quarantine = Quarantine::of(expiry, Drift::of(expiry, DriftFactor::default()).unwrap());
         let end = Duration::from_millis(8082);
-        assert_eq!(quarantine.wait(SECOND, Duration::ZERO), Some(end - SECOND));
-        assert_eq!(quarantine.wait(end, Duration::ZERO), None);
-        assert_eq!(
-            quarantine.wait(end, SECOND),
-            Some(Duration::ZERO),
-            "it began before the end"
-        );
-        assert_eq!(quarantine.wait(end + SECOND, SECOND), None);
-        let contested = quarantine.vote(Uptime::Contested(SECOND), Duration::ZERO);
-        assert_eq!(
-            contested,
-            Err(Withheld {
-                wait: Some(end + SECOND)
-            })
-        );
+        let wait = |uptime, ago| quarantine.pause(uptime).vote(ago).err()?.wait;
+        let (up, now) = (Uptime::AtLeast, Duration::ZERO);
+        assert_eq!(wait(up(SECOND), now), Some(end - SECOND));
+        assert_eq!(wait(up(end), now), None);
+        assert_eq!(wait(up(end), SECOND), Some(now), "it began before the end");
+        assert_eq!(wait(up(end + SECOND), SECOND), None);
+        assert_eq!(wait(Uptime::Contested(SECOND), now), Some(end + SECOND));
     }
 }

@@ -10,9 +10,7 @@ use std::time::Duration;
 use crate::error::{Error, NodeError};
 use crate::node::{Holder, Look, QueueEntry, Remedy, TimeLeft, Uptime};
 use crate::protocol::words::Message;
-use crate::protocol::{
-    Drift, DriftFactor, Expiry, Fence, LockName, Pause, Quarantine, Quorum, ServerRun, Ticket,
-};
+use crate::protocol::{Expiry, Fence, LockName, PauseMode, PauseRule, Quorum, ServerRun, Ticket};
 use crate::redsync::Redsync;
 
 /// # Inspecting locks and nodes
@@ -76,7 +74,7 @@ impl Redsync {
                 uptime,
                 is_in_ledger,
                 run: node.server_run(),
-                has_default_pause: self.has_default_pause(),
+                pause_mode: self.engine.defaults.pause_mode,
                 max_expiry: self.engine.defaults.max_expiry,
             }
         });
@@ -136,23 +134,24 @@ impl Redsync {
     /// Returns true if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not
     /// set that option themselves.
     pub fn has_restart_guard(&self) -> bool {
-        self.engine.defaults.restart_guard == Some(true)
+        self.engine.defaults.pause_mode == PauseMode::Guard
     }
 
     /// Returns true if the client has one plain node, and has not set the restart guard.
     #[doc(hidden)]
     pub fn has_default_pause(&self) -> bool {
-        self.engine.defaults.restart_guard.is_none()
+        self.engine.defaults.pause_mode.is_default()
     }
 
-    /// Returns the default pause of the only node for leases that last for `lease`, even if it is over.
-    /// Sends no request.
+    /// Returns what is left of the only node's default pause, for leases that last for `lease`. Sends no
+    /// request.
     #[doc(hidden)]
-    pub fn default_pause(&self, lease: Duration) -> Option<Pause> {
-        let run = self.engine.nodes[0]
-            .server_run()
-            .filter(|_| self.has_default_pause())?;
-        run.pause(quarantine_of(Expiry::new(lease).ok()?)?)
+    pub fn default_pause(&self, lease: Duration) -> Option<Duration> {
+        let defaults = &self.engine.defaults;
+        let mode = Some(defaults.pause_mode).filter(|mode| mode.is_default())?;
+        let rule = PauseRule::usual(mode, lease, defaults.max_expiry)?;
+        rule.pause(self.engine.nodes[0].server_run(), Uptime::Unbroken)
+            .left()
     }
 }
 
@@ -187,7 +186,7 @@ pub struct NodeReport {
     #[doc(hidden)]
     pub is_in_ledger: bool,
     run: Option<ServerRun>,
-    has_default_pause: bool,
+    pause_mode: PauseMode,
     /// The longest expiry of any client, if there is such a limit.
     max_expiry: Option<Expiry>,
 }
@@ -200,21 +199,10 @@ impl NodeReport {
     /// It applies unless the [restart guard](crate::Mutex::restart_guard) is off, and assumes the
     /// default drift factor.
     pub fn withheld_for(&self, expiry: Duration) -> Option<Duration> {
-        let max_expiry = self.max_expiry.filter(|_| !self.has_default_pause);
-        let quarantine = quarantine_of(max_expiry.max(Expiry::new(expiry).ok())?)?;
-        let uptime = match self.run {
-            run if self.has_default_pause => run?.uptime(quarantine),
-            Some(run) => run.uptime_under_guard(quarantine, self.uptime),
-            None => self.uptime,
-        };
-        quarantine.vote(uptime, Duration::ZERO).err()?.wait
+        let mode = self.pause_mode.max(PauseMode::Guard);
+        let rule = PauseRule::usual(mode, expiry, self.max_expiry)?;
+        rule.pause(self.run, self.uptime).left()
     }
-}
-
-/// Returns the quarantine with the default drift factor.
-fn quarantine_of(expiry: Expiry) -> Option<Quarantine> {
-    let drift = Drift::of(expiry, DriftFactor::default()).ok()?;
-    Some(Quarantine::of(expiry, drift))
 }
 
 /// Why a node is unfit to hold locks.
@@ -437,7 +425,7 @@ mod tests {
                 uptime: Uptime::Unbroken,
                 is_in_ledger: false,
                 run: None,
-                has_default_pause: false,
+                pause_mode: PauseMode::Guard,
                 max_expiry: None,
             }
         });

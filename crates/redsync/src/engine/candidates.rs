@@ -55,12 +55,13 @@ impl TokenState {
     #[inline]
     pub(crate) fn become_candidate(&self) {
         let settings = &*self.config.settings;
-        let policy = settings
-            .role
-            .slots_behind()
-            .unwrap_or(settings)
-            .restart_policy;
-        if !policy.may_withhold(&self.engine.nodes) {
+        let rule = settings.role.slots_behind().unwrap_or(settings).pause_rule;
+        let is_paused = |index| {
+            self.pause_of(index, rule, Uptime::Unbroken)
+                .left()
+                .is_some()
+        };
+        if !rule.is_guard() && !self.engine.all_nodes().any(is_paused) {
             return;
         }
 
@@ -82,12 +83,9 @@ impl TokenState {
         // A semaphore's door opens sooner than its slots do, but the caller wants a slot.
         let settings = &*self.config.settings;
         let settings = settings.role.slots_behind().unwrap_or(settings);
-        let quarantine = settings.restart_policy.quarantine()?;
-        let uptime = settings
-            .restart_policy
-            .uptime(&*self.engine.nodes[index], uptime);
+        let pause = self.pause_of(index, settings.pause_rule, uptime);
         let ago = self.engine.clock.now().saturating_since(sent);
-        let withheld = quarantine.vote(uptime, ago).err()?;
+        let withheld = pause.vote(ago).err()?;
         if withheld.wait.is_none() || !self.is_other_candidate(holder, sent) {
             return None;
         }

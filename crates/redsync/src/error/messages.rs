@@ -23,7 +23,10 @@ impl fmt::Display for Error {
         if let Some(option) = option {
             write!(f, "; the wait is this long because of {option}")?;
         }
-        f.write_str(NodeError::way_out_of_pause(self.nodes()))
+        match NodeError::way_out_of_pause(self.nodes()) {
+            "" => Ok(()),
+            way_out => write!(f, "{way_out}, or set restart_guard(false)"),
+        }
     }
 }
 
@@ -364,18 +367,19 @@ impl NodeError {
 
     /// Returns the end of the library's message, if one of `errors` is the default pause. A test may meet
     /// it, because a server in a container looks like a remote one.
-    pub(crate) fn way_out_of_pause(errors: &[Self]) -> &'static str {
+    #[doc(hidden)]
+    pub fn way_out_of_pause(errors: &[Self]) -> &'static str {
         let is_paused = |error: &Self| {
             matches!(
                 error,
                 Self::Withheld {
-                    is_by_default: true,
+                    may_be_test: true,
                     ..
                 }
             )
         };
         if errors.iter().any(is_paused) {
-            "; for a server that only tests use, set restart_guard(false)"
+            "; for a server that only tests use, add ?restart_guard=off to its URL"
         } else {
             ""
         }
@@ -557,7 +561,7 @@ mod tests {
             node: node.into(),
             wait: Some(Duration::from_secs(seconds)),
             prolonged_by: None,
-            is_by_default: false,
+            may_be_test: false,
         };
         let late = |node: &str| NodeError::timeout(0, node.into(), Duration::from_secs(1));
         let nodes = [
@@ -584,7 +588,7 @@ mod tests {
                 node: "redis://a".into(),
                 wait,
                 prolonged_by: None,
-                is_by_default: false,
+                may_be_test: false,
             }
             .to_string();
             assert!(

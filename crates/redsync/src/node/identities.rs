@@ -7,13 +7,12 @@ use std::fmt;
 use std::future::ready;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use crate::clock::node::TimerInstant;
 use crate::events;
 use crate::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, Holder, IfFree, Listener,
-    Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Search, Succession, Uptime,
+    Acquired, Answer, Claim, ClientId, Entered, Extended, FaultKind, IfFree, Listener, Look, Node,
+    NodeFault, Page, Place, Released, Search, Succession, Uptime,
 };
 use crate::protocol::{LockName, Token};
 use crate::sync::Mutex;
@@ -178,26 +177,17 @@ impl Voter {
 
 const SAME_SERVER: &str = "it is the same server as another node, and must not vote twice";
 
-#[deny(clippy::missing_trait_methods)]
 impl Node for Voter {
+    fn inner(&self) -> Option<&dyn Node> {
+        Some(&*self.node)
+    }
+
     fn identity(&self) -> Answer<'_, String> {
         self.node.identity()
     }
 
-    fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
-        self.node.connecting(name)
-    }
-
-    fn checking_primary(&self) -> Option<Answer<'_, ()>> {
-        self.node.checking_primary()
-    }
-
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
         self.node.uptime(name)
-    }
-
-    fn may_fail_over(&self) -> bool {
-        self.node.may_fail_over()
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {
@@ -246,20 +236,8 @@ impl Node for Voter {
         self.node.release(name, token, succession)
     }
 
-    fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
-        self.node.recall(name, token, succession, age);
-    }
-
-    fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
-        self.node.offer(client, offer)
-    }
-
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
         self.node.inspect(name)
-    }
-
-    fn holders<'a>(&'a self, names: &'a [LockName]) -> Option<Answer<'a, Vec<Option<Holder>>>> {
-        self.node.holders(names)
     }
 
     fn list<'a>(&'a self, search: &'a Search, from: &'a str) -> Answer<'a, Page> {
@@ -268,15 +246,6 @@ impl Node for Voter {
 
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
         self.node.listen(client, listener);
-    }
-
-    fn server_run(&self) -> Option<crate::protocol::ServerRun> {
-        self.node.server_run()
-    }
-
-    // The builder reads this cell before it wraps the nodes.
-    fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<crate::clock::TokioClock>>> {
-        None
     }
 }
 

@@ -4,10 +4,13 @@
 //! to the client's [`Listener`] when it hands a lease over to a waiter.
 
 use std::borrow::Borrow;
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::watch::Watch;
 use super::{Acquired, Holder, NodeFault, TimeLeft};
 use crate::protocol::node::{self, Lock, NodeToken, Queue, Step};
 pub use crate::protocol::node::{Placed, Succession};
@@ -328,18 +331,57 @@ pub(super) fn acquired(answer: node::Acquired<Holder>) -> Result<Acquired, NodeF
 }
 
 /// Identifies one [`Redsync`](crate::Redsync) to the nodes, which address its pushes with this id.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClientId(pub(super) Arc<str>);
+#[derive(Clone)]
+pub struct ClientId(pub(super) Arc<str>, pub(super) Option<Arc<Watch>>);
 
 impl ClientId {
     /// Returns a new random id of 16 hexadecimal digits.
     pub fn random() -> Self {
-        Self(format!("{:016x}", u64::from_be_bytes(crate::random::unique_bytes())).into())
+        let number = u64::from_be_bytes(crate::random::unique_bytes());
+        Self(format!("{number:016x}").into(), None)
+    }
+
+    /// Returns an equal id that carries `watch` to a node.
+    pub(crate) fn with_watch(&self, watch: Watch) -> Self {
+        Self(Arc::clone(&self.0), Some(Arc::new(watch)))
     }
 
     /// Returns the id as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+}
+
+// Only the text counts.
+impl PartialEq for ClientId {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
+
+impl Eq for ClientId {}
+
+impl PartialOrd for ClientId {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for ClientId {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.0.cmp(&other.0)
+    }
+}
+
+impl Hash for ClientId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.hash(state);
+    }
+}
+
+impl fmt::Debug for ClientId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ClientId").field(&self.0).finish()
     }
 }
 

@@ -107,9 +107,7 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 
 /// One independent store that grants leases.
 ///
-/// All methods but [`connecting`](Node::connecting), [`may_fail_over`](Node::may_fail_over),
-/// [`offer`](Node::offer) and [`holders`](Node::holders) are required. These rules hold for all
-/// requests:
+/// These rules hold for all requests:
 ///
 /// * A node applies a request at most once. It never repeats one. After an error, the [`NodeFault`]
 ///   says whether the node may have applied the request.
@@ -144,22 +142,16 @@ pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, NodeFault>> + Sen
 ///
 /// # Wrapping a node
 ///
-/// A wrapper must forward the methods that have a default too, because the compiler does not ask for
-/// them:
-///
-/// | method | without it |
-/// | --- | --- |
-/// | [`may_fail_over`](Node::may_fail_over) | **A failover can give a lock two holders.** |
-/// | [`server_run`](Node::server_run) | **On a single server, a restart or a promotion can give a lock two holders.** |
-/// | [`connecting`](Node::connecting) | Connecting counts against the timeout of a request. |
-/// | [`recall`](Node::recall) | An attempt that fails on a hung server can leave its lock taken for one expiry. |
-/// | [`checking_primary`](Node::checking_primary) | With Sentinel and `failover=off`, an idle client may get its next lock from a former primary. |
-/// | [`offer`](Node::offer), [`holders`](Node::holders) | Semaphores are slower. |
-///
-/// Put `#[deny(clippy::missing_trait_methods)]` on the wrapper's `impl Node`, so that Clippy reports
-/// a forgotten method, including one that a later release adds. It also asks for the hidden
-/// `paused_clock`, which a wrapper can forward in the same way.
+/// A wrapper forwards the required methods, and names its node in [`inner`](Node::inner). All other
+/// methods then go to that node. **Without it, a restart or a failover can give a lock two holders.**
+/// A wrapper that changes the names of locks must also implement each method that takes a name.
 pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
+    /// Returns the node that this one [wraps](Node#wrapping-a-node), which then answers in place of each
+    /// default. Default: `None`.
+    fn inner(&self) -> Option<&dyn Node> {
+        None
+    }
+
     /// Returns a text that two nodes share if, and only if, they are the same store. A server that
     /// is listed twice would vote twice. Redis: the server's run id, or without one its address.
     fn identity(&self) -> Answer<'_, String>;
@@ -171,8 +163,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// other nodes is connected. So the future needs a timeout of its own. If it fails, the client
     /// sends the request anyway.
     fn connecting<'a>(&'a self, name: Option<&'a LockName>) -> Option<Answer<'a, ()>> {
-        let _ = name;
-        None
+        self.inner()?.connecting(name)
     }
 
     /// Returns how long the node has certainly remembered every lease that it granted on this lock.
@@ -192,7 +183,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// applied. On a `RedisNode`, a guard may still count such an extension, if its current lease
     /// lasts beyond that moment.
     fn may_fail_over(&self) -> bool {
-        false
+        self.inner().is_some_and(Node::may_fail_over)
     }
 
     /// Returns a short warning to the operator for each reason why this store is unfit to hold
@@ -268,8 +259,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// Such a grant ignores the slot's own queue and counter. `None` may be temporary, as before the
     /// node has connected. If the door's holder names no client, the node need not check the epoch.
     fn offer<'a>(&'a self, client: &'a ClientId, offer: &'a Offer) -> Option<Answer<'a, Offered>> {
-        let _ = (client, offer);
-        None
+        self.inner()?.offer(client, offer)
     }
 
     /// Returns the holder, its remaining time and the waiters, and the node's clock. Changes
@@ -283,8 +273,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// cannot read the names in one request returns `None`, which is the default, and may be
     /// temporary. After `None` or a fault, the client [inspects](Node::inspect) each name.
     fn holders<'a>(&'a self, names: &'a [LockName]) -> Option<Answer<'a, Vec<Option<Holder>>>> {
-        let _ = names;
-        None
+        self.inner()?.holders(names)
     }
 
     /// Returns one page of the held locks whose names match the search. `from` is empty for the
@@ -296,7 +285,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     fn list<'a>(&'a self, search: &'a Search, from: &'a str) -> Answer<'a, Page>;
 
     /// Registers `listener` to receive the pushes for the waiters of `client`. The client calls
-    /// this once, before its first [`enter`](Node::enter).
+    /// this once, before its first [`enter`](Node::enter). A wrapper must pass `client` on.
     ///
     /// If the node notices that a listener is gone, its waiters count as dead. A server notices
     /// this when the connection closes.
@@ -306,26 +295,28 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     /// waits for no reply. The token is `age` old. [`release`](Self::release) still follows, but it may
     /// wait for a new connection, and the process may exit before that opens.
     fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
-        let _ = (name, token, succession, age);
+        if let Some(inner) = self.inner() {
+            inner.recall(name, token, succession, age);
+        }
     }
 
     /// Returns a future that ends when the node has checked which server is its primary, if a new lock
     /// should wait for that. It has a timeout of its own. A caller with little time stops waiting, and
     /// sends its request anyway.
     fn checking_primary(&self) -> Option<Answer<'_, ()>> {
-        None
+        self.inner()?.checking_primary()
     }
 
     /// Returns what the node's handshakes have shown of its server's start and promotion, without a
     /// request. `None` if the node cannot tell. Only a `RedisNode` with a connection of its own can.
     fn server_run(&self) -> Option<ServerRun> {
-        None
+        self.inner()?.server_run()
     }
 
     /// Returns the cell in which this node's first client records whether both follow tokio's
     /// paused time. Only a [`MemoryNode`] has one.
     #[doc(hidden)]
     fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<crate::clock::TokioClock>>> {
-        None
+        self.inner()?.paused_clock()
     }
 }

@@ -13,7 +13,7 @@ use super::{
     Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Remedy, Search, Succession,
     Uptime,
 };
-use crate::protocol::{InvalidOption, LockName, Pattern, ServerRun, Token};
+use crate::protocol::{InvalidOption, LockName, Pattern, Token};
 use crate::sync::Mutex;
 
 /// The prefix of all of a client's keys. It is not empty.
@@ -34,7 +34,6 @@ impl Prefix {
         Err(InvalidOption::new("prefix", reason))
     }
 
-    #[cfg(feature = "schedule")]
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
@@ -156,8 +155,11 @@ impl Prefixed {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
 impl Node for Prefixed {
+    fn inner(&self) -> Option<&dyn Node> {
+        Some(&*self.node)
+    }
+
     fn identity(&self) -> Answer<'_, String> {
         self.node.identity()
     }
@@ -179,20 +181,8 @@ impl Node for Prefixed {
         }))
     }
 
-    fn checking_primary(&self) -> Option<Answer<'_, ()>> {
-        self.node.checking_primary()
-    }
-
     fn uptime<'a>(&'a self, name: &'a LockName) -> Answer<'a, Uptime> {
         Box::pin(async move { self.node.uptime(&self.key(name)?).await })
-    }
-
-    fn may_fail_over(&self) -> bool {
-        self.node.may_fail_over()
-    }
-
-    fn server_run(&self) -> Option<ServerRun> {
-        self.node.server_run()
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {
@@ -279,11 +269,6 @@ impl Node for Prefixed {
         });
         self.node.listen(client, Arc::downgrade(&listener));
         self.listeners.lock().push(listener);
-    }
-
-    // The builder reads this cell before it wraps the nodes.
-    fn paused_clock(&self) -> Option<&std::sync::OnceLock<Option<crate::clock::TokioClock>>> {
-        None
     }
 }
 

@@ -1,8 +1,8 @@
-//! Tells a node that its client relies on [`Node::server_run`], so that its handshakes collect the
-//! evidence for that. Other nodes write no marker and open no socket.
+//! Tells a node that its client relies on [`Node::server_run`](super::Node::server_run), so that its
+//! handshakes collect the evidence for that. Other nodes write no marker and open no socket.
 //!
-//! Users wrap nodes, and would not forward a new method. So the builder calls `server_run` once, with
-//! a task-local that describes the client.
+//! The [`Watch`] travels in the [`ClientId`](super::ClientId) of the call to `listen`, because every
+//! wrapper of a node passes that on.
 #![cfg_attr(
     not(feature = "redis"),
     allow(dead_code, reason = "only a Redis node watches its server")
@@ -10,48 +10,20 @@
 
 use std::sync::{Arc, Weak};
 
-use super::Node;
+use crate::protocol::PauseMode;
 use crate::sync::Mutex;
 use crate::sys::signs::Sign;
 
-/// A client that relies on its nodes' handshakes.
-#[derive(Clone)]
+/// A client that relies on a node's handshakes.
+#[derive(Clone, Debug)]
 pub(crate) struct Watch {
     /// The prefix of the client's keys.
     pub(crate) prefix: String,
-    /// False if the client has turned the restart guard off. It then only shows its signs.
-    pub(crate) pauses: bool,
+    /// A client that never pauses still shows its signs.
+    pub(crate) mode: PauseMode,
     pub(crate) presence: Weak<Presence>,
-}
-
-impl Watch {
-    /// Makes `nodes` watch their servers. The client keeps the result while it may hold a lock.
-    pub(crate) fn begin(nodes: &[Arc<dyn Node>], prefix: &str, pauses: bool) -> Arc<Presence> {
-        let presence = Arc::default();
-        let watch = Self {
-            prefix: prefix.to_owned(),
-            pauses,
-            presence: Arc::downgrade(&presence),
-        };
-        BEGINNING.sync_scope(watch, || {
-            for node in nodes {
-                node.server_run();
-            }
-        });
-        presence
-    }
-
-    /// Returns the watch that begins with the current call of `server_run`, if one does.
-    #[inline]
-    pub(crate) fn beginning() -> Option<Self> {
-        BEGINNING.try_with(Self::clone).ok()
-    }
 }
 
 /// The signs by which other clients on this machine see which local servers a living client has met.
 #[derive(Debug, Default)]
-pub(crate) struct Presence(pub(crate) Mutex<Vec<Sign>>);
-
-tokio::task_local! {
-    static BEGINNING: Watch;
-}
+pub(crate) struct Presence(pub(crate) Mutex<Vec<Arc<Sign>>>);

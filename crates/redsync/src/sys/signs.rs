@@ -7,6 +7,12 @@
     allow(dead_code, reason = "only a Redis node shows signs")
 )]
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use crate::random;
+use crate::sync::Mutex;
+
 /// A sign, which is shown until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Sign {
@@ -15,9 +21,23 @@ pub(crate) struct Sign {
 }
 
 impl Sign {
+    /// Returns this process's sign that begins with `text`. All its clients share one, because each needs
+    /// a file descriptor.
+    pub(crate) fn shared(text: &str) -> Option<Arc<Self>> {
+        static SHOWN: Mutex<BTreeMap<String, Weak<Sign>>> = Mutex::new(BTreeMap::new());
+
+        let mut shown = SHOWN.lock();
+        shown.retain(|_, sign| sign.strong_count() > 0);
+        shown.get(text).and_then(Weak::upgrade).or_else(|| {
+            let sign = Arc::new(Self::show(&format!("{text}{:x}", random::number::<u64>()))?);
+            shown.insert(text.to_owned(), Arc::downgrade(&sign));
+            Some(sign)
+        })
+    }
+
     /// Shows `text`, which must be unique. `None` if the process may not open the socket.
     #[cfg(target_os = "linux")]
-    pub(crate) fn show(text: &str) -> Option<Self> {
+    fn show(text: &str) -> Option<Self> {
         use std::os::linux::net::SocketAddrExt;
         use std::os::unix::net::{SocketAddr, UnixDatagram};
 
@@ -29,7 +49,7 @@ impl Sign {
     }
 
     #[cfg(not(target_os = "linux"))]
-    pub(crate) const fn show(_text: &str) -> Option<Self> {
+    const fn show(_text: &str) -> Option<Self> {
         None
     }
 }

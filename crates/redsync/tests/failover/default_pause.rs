@@ -27,7 +27,14 @@ fn a_young_remote_server_grants_nothing_for_one_minute_at_most() {
         let error = mutex.try_lock().await.unwrap_err();
         let _guard = mutex.lock().await.unwrap();
 
-        assert_contains(&error, &["grants no lock for", "restart_guard(false)"]);
+        assert_contains(
+            &error,
+            &[
+                "grants no lock for",
+                "?restart_guard=off",
+                "restart_guard(false)",
+            ],
+        );
         let waited = began.elapsed();
         assert!(secs(30) < waited && waited < secs(62), "{waited:?}");
     });
@@ -102,7 +109,18 @@ fn the_go_interface_waits_for_each_young_remote_server() {
 
         let error = mutex.try_lock().await.unwrap_err();
 
-        assert_contains(&error, &["grant no lock for", "restart_guard(false)"]);
+        assert_contains(&error, &["grant no lock for", "?restart_guard=off"]);
+        assert!(!error.to_string().contains("restart_guard(false)"));
+
+        let urls = servers
+            .iter()
+            .map(|it| Network::remote_url(it) + "?restart_guard=off");
+        go::Redsync::new(urls)
+            .unwrap()
+            .new_mutex("other", [])
+            .lock()
+            .await
+            .unwrap();
     });
 }
 
@@ -163,7 +181,9 @@ fn a_client_that_reconnects_to_another_run_id_waits_although_the_uptime_is_hidde
         network.set_one(0, Condition::Refusing);
         sleep(secs(1)).await;
 
-        assert!(pause_of(&mutex).await > Some(secs(6)));
+        let error = mutex.try_lock().await.unwrap_err();
+        assert!(wait_in(&error) > secs(6));
+        assert!(!error.to_string().contains("tests"), "{error}");
     });
 }
 
@@ -208,16 +228,16 @@ async fn a_user_who_may_not_write_the_shared_marker_uses_that_of_its_prefix() {
             .is_some()
     );
     assert!(server.get("{lock:}:redsync:marker").is_some());
+    assert!(server.command(&["ACL", "LOG"]).array().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failover_off_no_guard_and_several_nodes_ignore_a_promotion_and_write_no_marker() {
-    let (server, other) = (promoted(), RedisServer::start());
+async fn failover_off_and_no_guard_ignore_a_promotion_and_write_no_marker() {
+    let server = promoted();
 
     let off = connect_urls(format!("{}?failover=off", server.url())).await;
     assert_free(&off.unwrap().mutex("off")).await;
     assert_free(&client_for([server.url()]).mutex("unguarded")).await;
-    connect_urls([server.url(), other.url()]).await.unwrap();
 
     assert_eq!(server.get("{}:redsync:marker"), None);
 }
@@ -233,6 +253,15 @@ async fn a_primary_that_restarts_from_a_snapshot_is_not_promoted() {
 
     assert_free(&local(&primary).await).await;
     assert_eq!(primary.get("{}:redsync:marker"), None);
+
+    for routine in [
+        &["SLAVEOF", "NO", "ONE"][..],
+        &["CONFIG", "RESETSTAT"],
+        &["FLUSHALL"],
+    ] {
+        primary.command(routine);
+        assert_free(&local(&primary).await).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -338,6 +367,124 @@ async fn a_scheduled_time_from_before_a_promotion_is_a_guess() {
         let job = redsync.once_at("job", &schedule).at_most_once();
         assert_eq!(job.begin().await.unwrap().unwrap().guess(), guess);
     }
+}
+
+#[test]
+fn max_expiry_prolongs_the_pause_but_limits_no_lease() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let builder = network.builder().urls(Network::remote_url(&server));
+        let mutex = builder.max_expiry(secs(55)).build().unwrap().mutex("name");
+
+        assert!(pause_of(&mutex).await > Some(secs(25)));
+        let _guard = mutex.expiry(LONG).lock().await.unwrap();
+    });
+}
+
+#[test]
+fn the_error_of_a_wait_states_what_is_left_of_the_pause() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let mutex = remote(network, &server).mutex("name").expiry(LONG);
+
+        let error = mutex.clone().wait(secs(10)).lock().await.unwrap_err();
+
+        let left = pause_of(&mutex).await.unwrap();
+        assert!(wait_in(&error).abs_diff(left) < secs(1), "{error}");
+    });
+}
+
+#[test]
+fn the_url_sets_the_restart_guard_unless_the_program_does() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let url = |value| format!("{}?restart_guard={value}", Network::remote_url(&server));
+        let builder = |value| network.builder().urls(url(value)).expiry(LONG);
+
+        assert_free(&builder("off").build().unwrap().mutex("off")).await;
+        assert_free(
+            &builder("on")
+                .restart_guard(false)
+                .build()
+                .unwrap()
+                .mutex("on"),
+        )
+        .await;
+        assert!(pause_of(&builder("on").build().unwrap().mutex("a")).await > Some(secs(200)));
+        let error = builder("no").build().unwrap_err();
+        assert_contains(&error, &["restart_guard must be on or off"]);
+        let error = builder("off")
+            .urls("redis://192.0.2.2")
+            .build()
+            .unwrap_err();
+        assert_contains(&error, &["restart_guard", "disagree"]);
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_of_several_plain_servers_pauses_after_its_promotion() {
+    let servers = [promoted(), promoted()];
+    let fronts = servers
+        .each_ref()
+        .map(|it| Front::before(it, &[Quirk::InfoShows("uptime_in_seconds", "900000")]));
+    let redsync = connect_urls(fronts.each_ref().map(Front::url))
+        .await
+        .unwrap();
+
+    let error = redsync
+        .mutex("name")
+        .expiry(secs(50))
+        .try_lock()
+        .await
+        .unwrap_err();
+
+    assert_contains(&error, &["no lock for"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_of_one_shard_behind_a_plain_url_pauses_after_a_promotion() {
+    let server = promoted();
+    let front = Front::before(&server, &[Quirk::InfoShows("redis_mode", "cluster")]);
+
+    let mutex = connect_urls(front.url()).await.unwrap().mutex("name");
+
+    assert!(pause_of(&mutex.expiry(LONG)).await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_does_not_pause_because_its_address_has_led_to_a_replica() {
+    let (primary, replica) = primary_and_replica();
+    let address = Proxy::before(&replica);
+    let redsync = connect_urls(address.url()).await.unwrap();
+
+    address.lead_to(&primary);
+    replica.kill();
+    _ = redsync.inspect("name").await;
+
+    assert_free(&redsync.mutex("name").expiry(LONG)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_date_of_an_old_promotion_outlasts_a_flush_and_never_backdates_the_marker() {
+    let server = promoted();
+    local(&server).await;
+    server.age_markers();
+    local(&server).await;
+
+    server.command(&["FLUSHALL"]);
+
+    assert_free(&local(&server).await).await;
+    let stamp = |key| -> u64 {
+        server
+            .get(key)
+            .unwrap()
+            .rsplit(' ')
+            .next()
+            .unwrap()
+            .parse()
+            .unwrap()
+    };
+    assert!(stamp("{}:redsync:marker") > stamp("{}:redsync:marker:since") + 72_000_000);
 }
 
 fn remote(network: &Network, server: &RedisServer) -> Redsync {

@@ -172,7 +172,8 @@ impl Deployment {
         };
         let epoch = self.epoch_unless_broken(Rule::CutOffPrimariesAreAwaited, marker);
         quarantine(longest)
-            .vote(epoch.uptime(), ticks(sent))
+            .pause(epoch.uptime())
+            .vote(ticks(sent))
             .is_ok()
     }
 

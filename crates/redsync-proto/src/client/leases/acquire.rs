@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use super::requests::{Kind, Request, RequestState};
 use super::{Leases, NodeState, RequestNumber, Standing};
-use crate::{Extended, Fence, IfFree, Instant, Uptime, Withheld};
+use crate::{Extended, Fence, IfFree, Instant, Pause, Withheld};
 
 /// The duration of the leases that a request asks for.
 #[derive(Clone, Copy, Debug)]
@@ -210,7 +210,7 @@ impl Leases {
 
 impl Leases {
     /// Records that `node` granted the lease in reply to request `number`, with its counter at
-    /// `fence`. `uptime` is what the node reported after the grant.
+    /// `fence`. `pause` is the node's, as of after the grant.
     ///
     /// # Errors
     ///
@@ -221,12 +221,12 @@ impl Leases {
         node: usize,
         number: RequestNumber,
         fence: Option<Fence>,
-        uptime: Uptime,
+        pause: Pause,
         now: Instant,
     ) -> Result<(), Withheld> {
         let request = self.answered(node, number);
         let sent = request.map_or(Instant::default(), |request| request.sent);
-        let vote = self.vote(uptime, sent, now);
+        let vote = pause.vote(now.saturating_since(sent));
 
         // A reply that was on its way while the node released the token is out of date.
         if self.nodes[node].state == NodeState::Released {
@@ -238,8 +238,8 @@ impl Leases {
         }
 
         let unconfirmed = self.nodes[node].unconfirmed;
-        if unconfirmed.is_some_and(|(_, sent)| self.vote(uptime, sent, now).is_ok()) {
-            // The uptime shows that the earlier, unconfirmed grant also came after the quarantine.
+        if unconfirmed.is_some_and(|(_, sent)| pause.vote(now.saturating_since(sent)).is_ok()) {
+            // The earlier, unconfirmed grant also came after the pause.
             self.nodes[node].unconfirmed = None;
         }
 
@@ -380,7 +380,7 @@ impl Leases {
     }
 
     /// Records that `node` pushed a grant, with its counter at `fence`, for the queue entry that
-    /// request `number` set. `uptime` is `None` if the client must confirm the push with a request.
+    /// request `number` set. `pause` is `None` if the client must confirm the push with a request.
     ///
     /// SAFETY RULE (protocol §7): the client does not know when the node granted the lease, but it
     /// was after the client sent that request. So the lease counts from there. A grant is stale if
@@ -391,7 +391,7 @@ impl Leases {
         node: usize,
         number: RequestNumber,
         fence: Option<Fence>,
-        uptime: Option<Uptime>,
+        pause: Option<Pause>,
         now: Instant,
     ) -> Push {
         if self.is_released {
@@ -411,7 +411,7 @@ impl Leases {
         };
 
         record.last_push = record.last_push.max(number);
-        if uptime.is_none_or(|uptime| self.vote(uptime, request.sent, now).is_err()) {
+        if pause.is_none_or(|pause| pause.vote(now.saturating_since(request.sent)).is_err()) {
             self.grant_unconfirmed(node, number, request.sent);
             return Push::Unconfirmed;
         }
@@ -443,14 +443,6 @@ impl Leases {
         }
 
         Some(request)
-    }
-
-    /// Applies the quarantine to a grant of a node with this `uptime`, for a request that was sent
-    /// at `sent`.
-    fn vote(&self, uptime: Uptime, sent: Instant, now: Instant) -> Result<(), Withheld> {
-        self.quarantine.map_or(Ok(()), |quarantine| {
-            quarantine.vote(uptime, now.saturating_since(sent))
-        })
     }
 
     /// Records a lease that does not count until a further request confirms it.

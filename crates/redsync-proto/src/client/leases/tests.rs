@@ -4,7 +4,7 @@ mod fences;
 mod release;
 
 use super::*;
-use crate::{Drift, DriftFactor, Expiry, Holder, TimeLeft, Uptime};
+use crate::{Holder, Pause, TimeLeft};
 
 type Extended = crate::Extended<Holder>;
 type Released = crate::Released<Holder>;
@@ -21,11 +21,9 @@ fn term(millis: u64) -> LeaseTerm {
     }
 }
 
-/// A token on no node. Votes of nodes that do not say how long they have been up are withheld.
+/// A token on no node.
 fn over(nodes: usize) -> Leases {
-    let expiry = Expiry::new(Duration::from_secs(8)).unwrap();
-    let quarantine = Quarantine::of(expiry, Drift::of(expiry, DriftFactor::default()).unwrap());
-    Leases::new(Quorum::of(nodes).unwrap(), Some(quarantine))
+    Leases::new(Quorum::of(nodes).unwrap())
 }
 
 /// A token whose first request, to acquire until `end`, the nodes `granted` have granted.
@@ -73,13 +71,13 @@ fn grant(
     now: Instant,
 ) {
     leases
-        .granted(node, number, fence, Uptime::Unbroken, now)
+        .granted(node, number, fence, Pause::None, now)
         .unwrap();
 }
 
 fn grant_unconfirmed(leases: &mut Leases, node: usize, number: RequestNumber) {
     leases
-        .granted(node, number, None, Uptime::Unknown, at(0))
+        .granted(node, number, None, Pause::Unknown, at(0))
         .unwrap_err();
 }
 
@@ -255,7 +253,7 @@ fn a_grant_that_is_told_counts_from_when_the_queue_entry_was_last_asked_for() {
     let second = enter(&mut leases, 0, 2500, 8000);
     leases.queued(0, second, at(2501));
     assert_eq!(
-        leases.pushed(0, second, None, Some(Uptime::Unbroken), at(5000)),
+        leases.pushed(0, second, None, Some(Pause::None), at(5000)),
         Push::Counts
     );
     assert_eq!(
@@ -273,7 +271,7 @@ fn a_push_for_a_queue_entry_counts_although_its_renewal_was_never_applied() {
     let renewal = enter(&mut leases, 0, 100, 8000);
     leases.not_applied(0, renewal);
 
-    let push = leases.pushed(0, place, None, Some(Uptime::Unbroken), at(200));
+    let push = leases.pushed(0, place, None, Some(Pause::None), at(200));
 
     assert_eq!((push, leases.valid_until()), (Push::Counts, Some(at(8000))));
 }
@@ -285,7 +283,7 @@ fn a_grant_to_a_queue_entry_whose_renewal_is_under_way_counts_from_before_that()
     leases.queued(0, first, at(1));
     let second = enter(&mut leases, 0, 2500, 8000);
     assert_eq!(
-        leases.pushed(0, first, None, Some(Uptime::Unbroken), at(2501)),
+        leases.pushed(0, first, None, Some(Pause::None), at(2501)),
         Push::Counts
     );
     assert_eq!(leases.valid_until(), Some(at(8000)));
@@ -298,7 +296,7 @@ fn a_grant_that_is_told_before_the_queue_entry_was_confirmed_stands() {
     let mut leases = over(1);
     let number = enter(&mut leases, 0, 0, 8000);
     assert_eq!(
-        leases.pushed(0, number, None, Some(Uptime::Unbroken), at(1)),
+        leases.pushed(0, number, None, Some(Pause::None), at(1)),
         Push::Counts
     );
     // The node sent this reply before the grant, but it arrives after the push.
@@ -313,7 +311,7 @@ fn only_a_request_that_is_sent_after_a_grant_can_show_that_its_lease_is_gone() {
     let second = enter(&mut leases, 0, 1, 8000);
 
     // The node applied the second request, then the first, and then granted the lease.
-    leases.pushed(0, first, None, Some(Uptime::Unbroken), at(2));
+    leases.pushed(0, first, None, Some(Pause::None), at(2));
     leases.queued(0, second, at(3));
     assert_eq!(leases.valid_until(), Some(at(8000)));
 
@@ -330,7 +328,7 @@ fn a_grant_to_a_queue_entry_that_was_renewed_since_without_having_the_lease_is_o
     leases.queued(0, second, at(9001));
     // A delayed push for the first request, whose lease has expired.
     assert_eq!(
-        leases.pushed(0, first, None, Some(Uptime::Unbroken), at(9002)),
+        leases.pushed(0, first, None, Some(Pause::None), at(9002)),
         Push::Stale
     );
     assert_eq!(leases.valid_until(), None);
@@ -341,19 +339,19 @@ fn a_grant_from_before_a_yield_is_stale_though_the_yield_is_not_answered_yet() {
     let mut leases = over(3);
     let entered = enter(&mut leases, 0, 0, 8000);
     assert_eq!(
-        leases.pushed(0, entered, None, Some(Uptime::Unbroken), at(1)),
+        leases.pushed(0, entered, None, Some(Pause::None), at(1)),
         Push::Counts
     );
     assert_eq!(leases.minority(at(2)), [0]);
     let yielded = yields(&mut leases, 0, 2, 8000);
     assert_eq!(
-        leases.pushed(0, entered, None, Some(Uptime::Unbroken), at(3)),
+        leases.pushed(0, entered, None, Some(Pause::None), at(3)),
         Push::Stale
     );
     assert_eq!(leases.end_on(0), None);
     leases.queued(0, yielded, at(4));
     assert_eq!(
-        leases.pushed(0, yielded, None, Some(Uptime::Unbroken), at(5)),
+        leases.pushed(0, yielded, None, Some(Pause::None), at(5)),
         Push::Counts,
         "granted anew, after it"
     );

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use crate::engine::broadcast::uptime_if;
-use crate::engine::restart_policy::RestartPolicy;
 use crate::engine::state::TokenState;
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
@@ -53,9 +52,10 @@ impl TokenState {
     /// SAFETY RULE (protocol §10): the client does not know whether the lock was held without
     /// interruption. So adopting needs the same votes as acquiring.
     async fn refuse_after_failover(&self, sent: Instant) -> Result<(), Error> {
-        let RestartPolicy::Guard(quarantine) = self.config.settings.restart_policy else {
+        let rule = self.config.settings.pause_rule;
+        if !rule.is_guard() {
             return Ok(());
-        };
+        }
 
         let mut votes = 0;
         let mut withheld = Vec::new();
@@ -72,9 +72,8 @@ impl TokenState {
         while votes < self.engine.quorum.majority()
             && let Some((index, uptime)) = uptimes.next().await
         {
-            let vote =
-                |uptime| quarantine.vote(uptime, self.engine.clock.now().saturating_since(sent));
-            match uptime.map(vote) {
+            let ago = self.engine.clock.now().saturating_since(sent);
+            match uptime.map(|uptime| rule.pause(None, uptime).vote(ago)) {
                 Ok(Ok(())) => votes += 1,
                 Ok(Err(Withheld { wait })) => {
                     withheld.push(NodeError::withheld(self.engine.node_name(index), wait));

@@ -72,7 +72,7 @@ impl Queue {
 
         // This runs in a synchronous callback, so it polls only once. If the uptime is not known at
         // once, the grant stays unconfirmed until the heartbeat task has asked the node.
-        let uptime = if handle.state.config.settings.restart_policy.is_guard() {
+        let uptime = if handle.state.config.settings.pause_rule.is_guard() {
             let mut context = Context::from_waker(Waker::noop());
             let mut uptime = engine.nodes[index].uptime(&grant.name);
             match uptime.as_mut().poll(&mut context) {
@@ -233,14 +233,14 @@ impl Queue {
             .any(|(_, withheld)| matches!(withheld, NodeError::Withheld { wait: None, .. }));
         if !is_uptime_unknown {
             view.failing = None;
-            view.withheld = withheld_refusal;
+            view.withheld = withheld_refusal.map(|error| (error, now));
         }
 
         for (entry, withheld) in withheld_votes {
             // The caller logs why it waits. If the fault is permanent, it must also check that a
             // quorum is still possible.
             entry.waiter.changed.notify_one();
-            view.record_failure(withheld, entry.sent);
+            view.record_failure(withheld, entry.sent, now);
         }
     }
 
@@ -252,7 +252,7 @@ impl Queue {
         }
 
         let needs_remedy = error.remedy().is_some();
-        self.views.lock()[index].record_failure(error, sent);
+        self.views.lock()[index].record_failure(error, sent, now);
 
         self.update_timetable(now, |timetable| {
             timetable.failed(index, parts.iter().map(|(entry, _)| entry), now);
@@ -382,8 +382,8 @@ struct NodeView {
     holder: Option<Holder>,
     /// Why the node fails or its votes never count, and since when.
     failing: Option<(NodeError, Instant)>,
-    /// Why a lease that it granted does not count yet.
-    withheld: Option<NodeError>,
+    /// Why a lease that it granted does not count yet, and when that was found.
+    withheld: Option<(NodeError, Instant)>,
     /// How often the first waiter must poll, if the node cannot push.
     poll_interval: Option<Duration>,
 }
@@ -393,10 +393,22 @@ impl NodeView {
         self.holder.is_some() || self.failing.is_some() || self.withheld.is_some()
     }
 
+    /// Returns why the node does not vote. A pause has only the time that is left by `now`.
+    fn failure(&self, now: Instant) -> Option<NodeError> {
+        let (mut error, found) = self.failing.clone().or_else(|| self.withheld.clone())?;
+        if let NodeError::Withheld {
+            wait: Some(wait), ..
+        } = &mut error
+        {
+            *wait = wait.saturating_sub(now.saturating_since(found));
+        }
+        Some(error)
+    }
+
     /// Records why the node did not vote. A node whose uptime is never known counts as failing.
-    fn record_failure(&mut self, error: NodeError, sent: Instant) {
+    fn record_failure(&mut self, error: NodeError, sent: Instant, now: Instant) {
         match error {
-            NodeError::Withheld { wait: Some(_), .. } => self.withheld = Some(error),
+            NodeError::Withheld { wait: Some(_), .. } => self.withheld = Some((error, now)),
             _ => {
                 let since = self.failing.take().map_or(sent, |(_, since)| since);
                 self.failing = Some((error, since));
@@ -431,11 +443,11 @@ impl TokenState {
     /// Records a grant that node `index` pushed, and returns whether it counts.
     pub(super) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
         let now = self.engine.clock.now();
-        let uptime = (!self.needs_confirmation(index, grant, now))
-            .then(|| self.effective_uptime(index, uptime));
+        let pause = (!self.needs_confirmation(index, grant, now))
+            .then(|| self.pause_of(index, self.config.settings.pause_rule, uptime));
         self.lock()
             .leases
-            .pushed(index, grant.round.into(), grant.fence, uptime, now)
+            .pushed(index, grant.round.into(), grant.fence, pause, now)
     }
 
     /// Returns true if node `index` must confirm `grant` in a reply before it counts. Other

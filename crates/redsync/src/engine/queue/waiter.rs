@@ -73,6 +73,7 @@ impl Waiter {
     pub(crate) fn record_refusal(&self, error: &Error, began: Instant) {
         let engine = &self.entry.waiter.state.engine;
         let timeout = self.entry.waiter.state.config.timing.timeout;
+        let now = engine.clock.now();
         for error in error.nodes() {
             let Some(index) = engine.node_index(error) else {
                 continue;
@@ -85,9 +86,9 @@ impl Waiter {
                         .get_or_insert_with(|| holder.clone());
                 }
                 NodeError::Withheld { wait, .. } => {
-                    self.queue.views.lock()[index].record_failure(error.clone(), began);
+                    self.queue.views.lock()[index].record_failure(error.clone(), began, now);
                     if let Some(wait) = *wait {
-                        let at = engine.clock.now() + wait + CLOCK_MARGIN;
+                        let at = now + wait + CLOCK_MARGIN;
                         self.queue
                             .timetable
                             .lock()
@@ -96,8 +97,8 @@ impl Waiter {
                 }
                 // The time for which the attempt was patient is a part of the outage.
                 NodeError::Timeout { after, .. } if *after > timeout => {
-                    let since = engine.clock.now() - after.saturating_sub(timeout);
-                    self.queue.views.lock()[index].record_failure(error.clone(), since);
+                    let since = now - after.saturating_sub(timeout);
+                    self.queue.views.lock()[index].record_failure(error.clone(), since, now);
                 }
                 // The request to enter the queue will show whether the node still fails.
                 _ => {}
@@ -227,13 +228,8 @@ impl Waiter {
         let views = self.queue.views.lock();
         for (index, view) in views.iter().enumerate() {
             let node = || engine.node_name(index);
-            let failure = view
-                .failing
-                .as_ref()
-                .map(|(error, _)| error)
-                .or(view.withheld.as_ref());
-            let vote = match (failure, &view.holder) {
-                (Some(error), _) => Err(error.clone()),
+            let vote = match (view.failure(now), &view.holder) {
+                (Some(error), _) => Err(error),
                 _ if state.is_granted_on(index) => Ok(()),
                 (None, Some(holder)) => Err(NodeError::taken(node(), holder.clone())),
                 (None, None) => Err(NodeError::timeout(index, node(), waited)),

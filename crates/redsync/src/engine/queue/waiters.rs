@@ -17,7 +17,7 @@ use crate::engine::state::TokenState;
 
 use crate::engine::lock_order::{Ordered, QUEUES};
 use crate::engine::role::SharedByRoles;
-use crate::node::watch::Presence;
+use crate::node::watch::{Presence, Watch};
 use crate::node::{Grant, Listener, Node, Succession};
 use crate::protocol::overload::LoadMonitor;
 use crate::protocol::{Instant, LockName, Round, Ticket, Token};
@@ -192,12 +192,18 @@ fn opaque<T: Send + Sync + 'static>(value: T) -> Opaque<T> {
 }
 
 impl Engine {
-    /// Registers the listeners, once. A node skips the queue entries of a client that has none.
+    /// Registers the listeners, once. A node skips the queue entries of a client that has none, and its
+    /// handshakes collect no evidence for that client's pause.
     pub(in crate::engine) fn listen(&self) {
         let listen = |index| {
             let waiters = self.waiters.get().cloned().unwrap_or_default();
             let listener: Arc<dyn Listener> = Arc::new(GrantListener { index, waiters });
-            self.nodes[index].listen(&self.client, Arc::downgrade(&listener));
+            let client = self.client.with_watch(Watch {
+                prefix: self.defaults.prefix.iter().map(|it| it.as_str()).collect(),
+                mode: self.defaults.pause_mode,
+                presence: Weak::clone(&self.presence),
+            });
+            self.nodes[index].listen(&client, Arc::downgrade(&listener));
             listener
         };
         self.listeners

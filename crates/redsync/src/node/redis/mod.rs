@@ -52,7 +52,8 @@ use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, Holder, IfFree, InvalidUrl, Listener,
     Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Search, Succession, Uptime,
 };
-use crate::protocol::{Expiry, LockName, ServerRun, Token};
+use crate::node::watch::Watch;
+use crate::protocol::{Expiry, LockName, PauseMode, ServerRun, Token};
 use crate::protocol::{RequestTimeout, TimeoutFactor};
 use crate::sync::Mutex;
 
@@ -99,6 +100,7 @@ impl RedisNode {
     /// | `cert=FILE&key=FILE` | A client certificate. |
     /// | `tls=insecure` | Accepts any certificate. The node warns of it after each connection. |
     /// | `sentinel_user`, `sentinel_password`, `sentinel_password_file` | The login to the sentinels. |
+    /// | `restart_guard=on`, `restart_guard=off` | As [`Builder::restart_guard`](crate::Builder::restart_guard), unless that is set. |
     /// | `replicas=N` | A lease counts only once N replicas have it. If these are all replicas, a failover loses no lease. |
     /// | `failover=on` | Another server may take over the address, as with a provider's primary endpoint. It is on for sentinels and clusters; see [`Builder::max_expiry`](crate::Builder::max_expiry). |
     /// | `failover=3s` | Also says how long a former primary may go on granting locks. By default, the node reads this from the server's `min-replicas-max-lag`, which counts as at least 10 s while the server ignores it. |
@@ -142,6 +144,27 @@ impl RedisNode {
         self.route
             .known_info()
             .is_some_and(|known| known.is_replica())
+    }
+
+    /// Makes the next handshakes collect the evidence for a pause, without a client. Only `redsync doctor`
+    /// uses this.
+    #[doc(hidden)]
+    pub fn watch(&self, prefix: &str, mode: PauseMode) {
+        let (prefix, presence) = (prefix.to_owned(), Weak::new());
+        if let Some(server) = self.route.single() {
+            server.watch(&Watch {
+                prefix,
+                mode,
+                presence,
+            });
+        }
+    }
+
+    /// Makes this process keep the dates of promotions in the file that `find` returns. Only the `redsync`
+    /// command uses this.
+    #[doc(hidden)]
+    pub fn keep_dates_in(find: fn() -> Option<std::path::PathBuf>) {
+        _ = connection::memory::known_dates::FILE.set(find);
     }
 
     /// Does what [`open`](Self::open) does, but `credentials` supplies the user and password in
@@ -246,7 +269,7 @@ impl Node for RedisNode {
     }
 
     fn server_run(&self) -> Option<ServerRun> {
-        self.route.single()?.server_run()
+        self.route.server_run()
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {
@@ -335,6 +358,9 @@ impl Node for RedisNode {
 
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>) {
         self.route.pushes.listen(client, listener);
+        if let (Some(server), Some(watch)) = (self.route.single(), &client.1) {
+            server.watch(watch);
+        }
     }
 }
 

@@ -54,6 +54,7 @@ pub(crate) enum Setting {
     Protocol,
     Failover,
     Replicas,
+    RestartGuard,
     /// The name under which sentinels monitor the primary.
     Primary,
     SentinelUser,
@@ -105,6 +106,8 @@ impl Setting {
                 Some(false) => "off".to_owned(),
                 None => value.to_owned(),
             },
+            (Self::RestartGuard, _) if matches!(&*word, "on" | "off") => word,
+            (Self::RestartGuard, _) => return Err("must be on or off".into()),
             (Self::Tls | Self::NameCheck, _) => switch(value).ok_or(SWITCH)?.to_string(),
             (
                 Self::PasswordFile
@@ -201,6 +204,7 @@ const TABLE: &[(Meaning, &str)] = &[
     (Meaning::Sets(Setting::Protocol), "protocol"),
     (Meaning::Sets(Setting::Failover), "failover"),
     (Meaning::Sets(Setting::Replicas), "replicas"),
+    (Meaning::Sets(Setting::RestartGuard), "restart_guard"),
     (Meaning::Tls, "tls ssl"),
     (Meaning::Sets(Setting::Authorities), "ca ssl_ca_certs ssl[cafile]"),
     (Meaning::Sets(Setting::Certificate), "cert ssl_certfile ssl[local_cert]"),

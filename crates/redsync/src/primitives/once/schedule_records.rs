@@ -23,7 +23,7 @@ impl RunRecords {
     /// Reads the records on all nodes, and counts their votes until a majority decides.
     pub(super) async fn query_time(&self, time: ScheduledTime) -> Result<JobStatus, Undecided> {
         let quorum = self.engine.quorum;
-        let is_guarded = self.config.settings.restart_policy.is_guard();
+        let is_guarded = self.config.settings.pause_rule.is_guard();
 
         let (engine, timeout) = (&self.engine, self.query_timeout());
         let answers = engine.ask_all(RequestKind::Look, timeout, |node| {

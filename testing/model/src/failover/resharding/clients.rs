@@ -22,7 +22,7 @@ impl Resharding {
             uptime = uptime_during_move(uptime, self.epoch(cluster[executor].marker));
         }
         let quarantine = quarantine(self.times.expiry);
-        cluster[executor].lease == 0 && quarantine.vote(uptime, ticks(0)).is_ok()
+        cluster[executor].lease == 0 && quarantine.pause(uptime).vote(ticks(0)).is_ok()
     }
 
     /// The holder sends an extension to the owner in its slot map.

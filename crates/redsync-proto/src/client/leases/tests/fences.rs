@@ -10,8 +10,8 @@ fn grant_after_restart(
     fence: Option<Fence>,
     now: Instant,
 ) {
-    let uptime = Uptime::AtLeast(now.saturating_since(at(0)));
-    leases.granted(node, number, fence, uptime, now).unwrap();
+    let pause = Pause::since(now.saturating_since(at(0)), Duration::from_millis(8082));
+    leases.granted(node, number, fence, pause, now).unwrap();
 }
 
 fn fence(number: u64) -> Fence {

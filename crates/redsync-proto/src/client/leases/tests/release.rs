@@ -4,7 +4,7 @@ use super::*;
 
 /// Passes in a grant that `node` pushed to the queue entry that request `number` set.
 fn after_release(leases: &mut Leases, node: usize, number: RequestNumber) -> Push {
-    leases.pushed(node, number, None, Some(Uptime::Unbroken), at(3))
+    leases.pushed(node, number, None, Some(Pause::None), at(3))
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn a_queue_entry_is_released_but_not_extended() {
     leases.released(0, &Released::Left);
     assert!(!leases.is_open());
     assert_eq!(
-        leases.pushed(0, number, None, Some(Uptime::Unbroken), at(2)),
+        leases.pushed(0, number, None, Some(Pause::None), at(2)),
         Push::Unwanted,
         "what was under way meanwhile"
     );
@@ -162,7 +162,7 @@ fn a_grant_that_was_told_of_may_have_come_after_an_extension_found_none() {
     let number = extend(&mut leases, 20, 8000, false);
     // The node applied the extension first, but that reply arrives last.
     assert_eq!(
-        leases.pushed(0, entered, None, Some(Uptime::Unbroken), at(21)),
+        leases.pushed(0, entered, None, Some(Pause::None), at(21)),
         Push::Counts
     );
     let another = Holder::new("other", TimeLeft::Unknown);

@@ -138,6 +138,14 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
     read().map_err(|reason: Message| InvalidUrl::new(text, reason))
 }
 
+/// Returns the parameter `restart_guard` of a valid URL.
+pub(crate) fn restart_guard(text: &str) -> Option<bool> {
+    ServerUrl::parse(text)
+        .ok()?
+        .settings
+        .switch(Setting::RestartGuard)
+}
+
 /// Returns the password files that a URL names.
 pub(crate) fn password_files(text: &str) -> Vec<PathBuf> {
     let Ok(url) = ServerUrl::parse(text) else {

@@ -32,6 +32,7 @@ impl ReconnectingConnection {
         let replication = replies::text(Ok(Reply::read(reply.await?, self.account())?))?;
 
         if field(&replication, "role") != Some("slave") {
+            self.record_promotion(connection).await?;
             connection.capabilities.was_replica.store(false, Relaxed);
         } else if !info::is_read_only(&replication) {
             self.shared.refused_to_write(connection);

@@ -20,7 +20,6 @@ use crate::node::redis::dialect::pushes::Channels;
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::wire::{Multiplexer, Value};
 use crate::runtime::cold;
-use crate::sync::Mutex;
 
 /// A connection that works as far as the client knows.
 pub(crate) struct Connection {
@@ -30,8 +29,6 @@ pub(crate) struct Connection {
     pub(super) missed_replies: MissedWaits,
     /// Half of the time of each call that had no time left for its second round trip.
     pub(super) missed_second_trips: MissedWaits,
-    /// When the client last asked whether its server has been promoted.
-    pub(super) role_asked_at: Mutex<Option<TimerInstant>>,
     pub(crate) capabilities: Capabilities,
     pub(crate) channels: Arc<Channels>,
     /// For each [`Preloaded`] script, whether it has been sent.
@@ -73,7 +70,6 @@ impl Connection {
             silence: Silence::new(CoarseInstant::now()),
             missed_replies: MissedWaits::default(),
             missed_second_trips: MissedWaits::default(),
-            role_asked_at: Mutex::default(),
             capabilities,
             channels,
             preloaded: Default::default(),

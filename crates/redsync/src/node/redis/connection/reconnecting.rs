@@ -24,6 +24,7 @@ use self::connections::{Connections, Next, Task};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
 use super::capabilities::Capabilities;
 use super::dial::{DIAL_AGAIN, Dialled, Dialler};
+use super::memory::history::ServerHistory;
 use super::memory::predecessor::Predecessors;
 use super::memory::replicas::Replicas;
 use super::memory::shared_readings::UptimeReadings;
@@ -37,7 +38,7 @@ use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::{Address, Failover, Target};
 use crate::node::redis::dialect::client::Reply;
-use crate::node::redis::dialect::info::{ServerHistory, ServerInfo};
+use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::wire::Value;
 use crate::node::{CONNECT_TIMEOUT, NodeFault};
@@ -371,7 +372,7 @@ impl Shared {
     /// that no request uses the connection before.
     fn record_server(&self, dialled: &Dialled) {
         if let Some(info) = self.history.record(dialled.server_info.clone()) {
-            self.dialler.watch.record(info, dialled.evidence);
+            self.dialler.watch.record(info, dialled.evidence.clone());
         }
         *self.dialler.used_address.lock() = dialled.primary_address;
         let is_genuine = dialled.connection.capabilities.is_genuine;

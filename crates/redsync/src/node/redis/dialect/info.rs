@@ -1,9 +1,5 @@
 //! Parses `INFO`: the server's identity, its uptime and its version.
-//!
-//! [`ServerHistory`] compares each connection's INFO with the previous one. That detects restarts
-//! and promotions, after which the server may have forgotten leases.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::client::Command;
@@ -12,7 +8,6 @@ use super::product::Product;
 use super::risky_settings;
 use crate::clock::node::TimerInstant;
 use crate::node::{NodeFault, Remedy, Uptime};
-use crate::sync::Mutex;
 
 /// A server's INFO at one moment. Providers and compatible servers leave out any of it.
 #[derive(Clone, Debug, Default)]
@@ -20,13 +15,16 @@ pub(crate) struct ServerInfo {
     pub(crate) product: Product,
     /// Changes each time the server starts. Empty if it is unknown.
     run_id: String,
-    /// How many restarts and promotions of the node's server the client has seen.
+    /// How often the client has seen the node's address lead to another process, or its server promoted.
     generation: u64,
     /// The id of the server's data history. A promotion begins a new history, but so may a backup.
     replication_id: String,
     /// `None` if the server hides its command statistics, or if the client has not asked for them.
     command_counts: Option<CommandCounts>,
     is_replica: bool,
+    /// True for a primary that was a replica in its previous INFO.
+    was_replica: bool,
+    has_backlog: bool,
     /// True for a member of a cluster.
     pub(crate) is_cluster: bool,
     pub(crate) delete_if: Option<DeleteIf>,
@@ -83,6 +81,8 @@ impl ServerInfo {
             replication_id: replication_id.to_owned(),
             command_counts: None,
             is_replica: field(replication, "role") == Some("slave"),
+            was_replica: false,
+            has_backlog: field(replication, "repl_backlog_active") == Some("1"),
             is_cluster: is_cluster_mode(server),
             delete_if: DeleteIf::of(product, server),
             eviction_policy: risky_settings::eviction_policy(memory),
@@ -116,23 +116,33 @@ impl ServerInfo {
         }
     }
 
-    /// Merges this INFO with the node's previous one. `alive` is the last time at which the
-    /// previous server may have been running.
-    ///
-    /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not
-    /// remember the leases that were granted before.
-    fn after(mut self, earlier: &Self, alive: TimerInstant, now: TimerInstant) -> Self {
-        let is_promoted = earlier.is_replica && !self.is_replica;
-        let is_same_process = match (self.run_id.is_empty(), self.started, earlier.started) {
+    /// Continues the count of generations from the node's `latest` INFO.
+    pub(crate) fn follow(&mut self, latest: &Self) {
+        let is_promoted = latest.is_replica && !self.is_replica;
+        self.generation =
+            latest.generation + u64::from(is_promoted || !self.is_same_process(latest));
+    }
+
+    fn is_same_process(&self, earlier: &Self) -> bool {
+        match (self.run_id.is_empty(), self.started, earlier.started) {
             // Without a run id, only the start time distinguishes two server processes.
             (true, Some(a), Some(b)) => {
                 earlier.run_id.is_empty() && a.max(b) - a.min(b) < SAME_START
             }
             _ => self.run_id == earlier.run_id,
-        };
-        self.generation = earlier.generation + u64::from(!is_same_process || is_promoted);
+        }
+    }
 
-        if !is_same_process {
+    /// Merges this INFO with an earlier one. `alive` is the last time at which the
+    /// previous server may have been running.
+    ///
+    /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not
+    /// remember the leases that were granted before.
+    pub(crate) fn after(mut self, earlier: &Self, alive: TimerInstant, now: TimerInstant) -> Self {
+        let is_promoted = earlier.is_replica && !self.is_replica;
+        self.was_replica = is_promoted;
+
+        if !self.is_same_process(earlier) {
             // A server that restarted here began after it was last alive. One that claims to be
             // older is another server, or its clock was set ahead and its uptime is wrong.
             let is_restarted =
@@ -215,19 +225,38 @@ impl ServerInfo {
 
     /// Returns true if the client has seen no restart, replacement or promotion since an `earlier` INFO.
     pub(crate) fn continues(&self, earlier: &Self) -> bool {
-        self.generation == earlier.generation && self.took_over_at == earlier.took_over_at
+        self.is_same_process(earlier) && self.took_over_at == earlier.took_over_at
     }
 
-    /// Returns true for a primary outside a cluster that may have been a replica. `stats` is the reply
-    /// to `INFO stats`, or empty.
+    pub(crate) const fn was_replica(&self) -> bool {
+        self.was_replica
+    }
+
+    pub(crate) const fn has_former_history(&self) -> bool {
+        self.has_former_history
+    }
+
+    /// Returns true if the server's reply to `INFO stats` proves that this process has followed no other.
     ///
-    /// A primary that restarts from a snapshot also names a former history. But it has counted no change
-    /// of role, and no input from another primary.
-    pub(crate) fn may_be_promoted(&self, stats: &str) -> bool {
+    /// A replica that is promoted before it has synchronised has had no input either. But it has no backlog,
+    /// which a primary restores from its snapshot.
+    pub(crate) fn was_never_replica(&self, stats: &str) -> bool {
+        let kept_role = |it: &CommandCounts| it.role_changes == [0; 3] && !self.is_cluster;
         let counts = self.command_counts.as_ref();
-        let was_never_replica = field(stats, "total_net_repl_input_bytes") == Some("0")
-            && counts.is_some_and(|it| it.role_changes == [0; 3] && it.last_reset.is_none());
-        self.has_former_history && !self.is_replica && !self.is_cluster && !was_never_replica
+        field(stats, "total_net_repl_input_bytes") == Some("0")
+            && counts
+                .is_some_and(|it| it.last_reset.is_none() && (self.has_backlog || kept_role(it)))
+    }
+
+    /// Returns the text by which a marker names this process and its history.
+    pub(crate) fn incarnation(&self) -> String {
+        format!("{}:{}", self.run_id, self.replication_id)
+    }
+
+    pub(crate) fn slaveof_calls(&self) -> u64 {
+        self.command_counts
+            .as_ref()
+            .map_or(0, |it| it.role_changes[1])
     }
 
     /// Returns true if the server reports its run id, replication id and uptime, as Redis and
@@ -348,61 +377,6 @@ impl DeleteIf {
 
 const UNVERIFIED: &str = "with tls=insecure, an attacker on the network can pretend to be this \
                           server and grant locks; name its certificate instead: ca=FILE";
-
-/// The history of a node's server.
-#[derive(Debug, Default)]
-pub(crate) struct ServerHistory(Mutex<Records>);
-
-#[derive(Debug, Default)]
-struct Records {
-    /// The latest INFO. `None` if the server refused it.
-    last: Option<Arc<ServerInfo>>,
-    /// The latest INFO that was not refused, and when its server was last alive.
-    known: Option<(Arc<ServerInfo>, TimerInstant)>,
-}
-
-impl ServerHistory {
-    /// Records the INFO of a new connection. `None` if the server refused it.
-    pub(crate) fn record(&self, server_info: Option<ServerInfo>) -> Option<Arc<ServerInfo>> {
-        let now = TimerInstant::now();
-        let mut history = self.0.lock();
-
-        history.last = server_info.map(|server_info| {
-            Arc::new(match &history.known {
-                Some((earlier, alive)) => server_info.after(earlier, *alive, now),
-                None => server_info,
-            })
-        });
-
-        if let Some(server_info) = &history.last {
-            history.known = Some((Arc::clone(server_info), now));
-        }
-        history.last.clone()
-    }
-
-    /// Records a further INFO on the same connection. The connection's health warnings are kept.
-    pub(crate) fn record_again(&self, mut server_info: ServerInfo) -> Arc<ServerInfo> {
-        if let Some(last) = self.last() {
-            server_info
-                .health_warnings
-                .clone_from(&last.health_warnings);
-        }
-
-        self.record(Some(server_info)).unwrap_or_default()
-    }
-
-    /// Records the end of the connection. The server may have been alive until now.
-    pub(crate) fn record_end(&self) {
-        let mut history = self.0.lock();
-        if let Some((_, alive)) = &mut history.known {
-            *alive = TimerInstant::now();
-        }
-    }
-
-    pub(crate) fn last(&self) -> Option<Arc<ServerInfo>> {
-        self.0.lock().last.clone()
-    }
-}
 
 /// Returns the reason if the server that sent this answer to `INFO server` cannot keep locks at
 /// all.
@@ -682,17 +656,6 @@ mod tests {
                 "an earlier {command}"
             );
         }
-    }
-
-    #[test]
-    fn a_refused_info_keeps_the_known_history() {
-        let seen = ServerHistory::default();
-        seen.record(Some(server_info("a", 500, "slave", TimerInstant::now())));
-        assert!(seen.record(None).is_none());
-        let promoted = seen
-            .record(Some(server_info("a", 500, "master", TimerInstant::now())))
-            .unwrap();
-        assert!(promoted.age(TimerInstant::now()) < SECOND);
     }
 
     #[test]

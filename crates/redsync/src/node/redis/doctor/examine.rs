@@ -41,7 +41,7 @@ use crate::node::redis::wire::Command;
 use crate::node::{Claim, ClientId, FaultKind, IfFree, NodeFault, Remedy, Succession};
 use crate::protocol::words::{clean, in_words};
 use crate::protocol::{
-    Drift, DriftFactor, Expiry, LockName, Quarantine, RequestTimeout, Token, Uptime, Withheld,
+    Expiry, LockName, PauseMode, PauseRule, RequestTimeout, ServerRun, Token, Uptime, Withheld,
 };
 
 /// What a server says about itself, and what it means for locks: the result of
@@ -89,6 +89,7 @@ pub(crate) async fn examine(
     let name = LockName::new("redsync-doctor")
         .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
     connect(route, Some(&name)).await?;
+    let given_max_expiry = max_expiry;
     let max_expiry = max_expiry.unwrap_or(expiry);
     let ledger = tested_ledger(route, &name).await?;
 
@@ -109,7 +110,7 @@ pub(crate) async fn examine(
         replicas_needed,
     } = read_report(|command| route.execute(command)).await?;
 
-    // Present if the node belongs to a client that has only this one, and has not turned the guard off.
+    // Present on a plain server, unless its pause is off.
     let run = route.single().and_then(|server| server.server_run());
     let tuning = Tuning::of(route, &info, !replicas_needed.is_empty());
     let mut findings = Vec::new();
@@ -176,14 +177,12 @@ pub(crate) async fn examine(
             findings.extend(risk);
         }
 
-        let withheld = if restart_guard {
-            let uptime = uptime.unwrap_or(Uptime::Unknown);
-            withheld_by(max_expiry, |quarantine| {
-                run.map_or(uptime, |run| run.uptime_under_guard(quarantine, uptime))
-            })
-        } else {
-            run.and_then(|run| withheld_by(expiry, |quarantine| run.uptime(quarantine)))
+        let (mode, expiry) = match restart_guard {
+            true => (PauseMode::Guard, max_expiry),
+            false => (PauseMode::Default, expiry),
         };
+        let uptime = uptime.unwrap_or(Uptime::Unknown);
+        let withheld = withheld_by(mode, (expiry, given_max_expiry), run, uptime);
         if let Some(withheld) = withheld {
             withheld_for = withheld.wait;
             // If the server refuses the marker script, an earlier finding explains the unknown
@@ -631,13 +630,17 @@ fn check_latency(round_trip: Duration, timeout: RequestTimeout) -> Option<Findin
 
 /// Returns why the restart guard withholds a node's vote, if it does.
 pub(super) fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
-    withheld_by(expiry, |_| uptime)
+    withheld_by(PauseMode::Guard, (expiry, None), None, uptime)
 }
 
-fn withheld_by(expiry: Expiry, uptime: impl Fn(Quarantine) -> Uptime) -> Option<Withheld> {
-    let drift = Drift::of(expiry, DriftFactor::default()).ok()?;
-    let quarantine = Quarantine::of(expiry, drift);
-    quarantine.vote(uptime(quarantine), Duration::ZERO).err()
+fn withheld_by(
+    mode: PauseMode,
+    (expiry, max_expiry): (Expiry, Option<Expiry>),
+    run: Option<ServerRun>,
+    uptime: Uptime,
+) -> Option<Withheld> {
+    let rule = PauseRule::usual(mode, expiry.as_duration(), max_expiry)?;
+    rule.pause(run, uptime).vote(Duration::ZERO).err()
 }
 
 /// Returns the finding for a withheld vote. `permit_info` is the command that permits INFO, if the

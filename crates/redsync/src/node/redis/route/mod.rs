@@ -29,18 +29,19 @@ use crate::node::redis::config::address;
 use crate::node::redis::config::credentials::CredentialsFn;
 use crate::node::redis::connection::capabilities::ProbedCapability;
 use crate::node::redis::connection::exchange::Executing;
+use crate::node::redis::connection::memory::history::ServerHistory;
 use crate::node::redis::connection::memory::shared_readings::UptimeReadings;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::reconnecting::{
     DEMOTED, LOGGED_OUT, ReconnectingConnection, SUBSCRIBED,
 };
 use crate::node::redis::dialect::client::Client;
-use crate::node::redis::dialect::info::ServerHistory;
 use crate::node::redis::dialect::pushes::{Channels, Pushes};
 use crate::node::redis::dialect::slots::slot_of;
 use crate::node::redis::wire::Command;
 use crate::node::{CONNECT_TIMEOUT, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::LockName;
+use crate::protocol::ServerRun;
 use crate::sync::Mutex;
 
 /// Routes a node's requests to the server of each lock.
@@ -50,6 +51,8 @@ pub(crate) struct Route {
     pub(crate) pushes: Arc<Pushes>,
     /// The prefixes of lock names for which the user has all permissions.
     pub(crate) permitted: Mutex<CheckedPrefixes>,
+    /// The URL's parameter.
+    restart_guard: Option<bool>,
 }
 
 /// How the node reaches its server.
@@ -98,7 +101,10 @@ impl Route {
             }
         };
 
-        Ok(Self::from_server(server, pushes))
+        Ok(Self {
+            restart_guard: address::restart_guard(url),
+            ..Self::from_server(server, pushes)
+        })
     }
 
     pub(crate) fn with_client(client: impl Client) -> Self {
@@ -120,6 +126,7 @@ impl Route {
             server,
             pushes,
             permitted: Mutex::default(),
+            restart_guard: None,
         }
     }
 
@@ -216,6 +223,20 @@ impl Route {
             Server::Single(server) => Some(server),
             Server::Cluster(_) | Server::Client { .. } => None,
         }
+    }
+
+    /// Implements [`Node::server_run`](crate::node::Node::server_run).
+    #[inline]
+    pub(crate) fn server_run(&self) -> Option<ServerRun> {
+        let run = match &self.server {
+            Server::Single(server) if !server.may_fail_over() => server.server_run(),
+            Server::Single(_) | Server::Cluster(_) => None,
+            Server::Client { .. } => return None,
+        };
+        Some(ServerRun {
+            restart_guard: self.restart_guard,
+            ..run.unwrap_or_default()
+        })
     }
 
     pub(crate) fn cluster(&self) -> Option<&Cluster> {

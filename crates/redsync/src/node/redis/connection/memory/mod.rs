@@ -2,9 +2,14 @@
 //!
 //! With the failover guard, `epoch` reads the marker around each grant, `predecessor` probes the former
 //! primary, `replicas` waits for replication, and `slot_owner` serves resharding. Without it, `watch`
-//! keeps what the handshakes have shown. `shared_readings` lets callers share a reading of the uptime.
+//! keeps what the handshakes have shown: a change in the `history`, whether a `local_server` is the first,
+//! and the `dating` of a promotion, which `known_dates` remembers. `shared_readings` lets callers share a reading of the uptime.
 
+mod dating;
 pub(crate) mod epoch;
+pub(crate) mod history;
+pub(crate) mod known_dates;
+mod local_server;
 pub(crate) mod predecessor;
 pub(crate) mod replicas;
 pub(crate) mod shared_readings;

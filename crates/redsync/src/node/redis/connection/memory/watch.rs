@@ -1,30 +1,24 @@
-//! Collects the evidence that a client's only server may have forgotten leases (protocol §10). The
-//! protocol's [`ServerRun`] turns it into a pause.
+//! Keeps the evidence that a plain server may have forgotten leases (protocol §10), as the protocol's
+//! [`ServerRun`].
 //!
 //! Only handshakes count, because a proxy's later answers could prolong a pause forever. Each one
 //! shows how old the server is, whether it is the first at a local address, and when it was promoted.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
+use super::dating::{Promotion, date_primary, has_kept_data};
+use super::local_server::LocalServer;
 use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address::Failover;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::connection::handshake::RawConnection;
-use crate::node::redis::dialect::client::{Command, Reply};
-use crate::node::redis::dialect::faults::{disconnect_before_use, unless_transient};
-use crate::node::redis::dialect::info::{self, ServerInfo};
-use crate::node::redis::dialect::keys::MARKER;
-use crate::node::redis::dialect::{replies, scripts};
-use crate::node::redis::wire::Value;
+use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::watch::{Presence, Watch};
-use crate::protocol::ServerRun;
-use crate::random;
+use crate::protocol::{PauseMode, PauseRule, ServerRun};
 use crate::sync::Mutex;
-use crate::sys::signs::{self, Sign};
 
 /// Watches the servers at one address. It does nothing until a client [asks](Self::add) for that.
 pub(crate) struct ServerWatch {
@@ -34,26 +28,29 @@ pub(crate) struct ServerWatch {
 
 #[derive(Default)]
 struct State {
-    is_watched: bool,
-    /// The prefix of a client that pauses, if there is one.
-    prefix: Option<String>,
-    /// The text of the sign for the first server, if that is local.
-    sign: Option<String>,
+    /// The mode that needs the most evidence, among those of the clients.
+    mode: Option<PauseMode>,
+    /// The prefix of a client that pauses.
+    prefix: String,
+    /// The first server that has granted locks, if that is local. The clients show its sign.
+    first_met: Option<LocalServer>,
     /// The clients that do not show that sign yet.
     unsigned: Vec<Weak<Presence>>,
-    /// The server in use.
+    /// The last server that could grant locks.
     known: Option<(Arc<ServerInfo>, Evidence)>,
+    /// True while the connection leads to a replica instead.
+    is_at_replica: bool,
 }
 
 /// What one handshake has shown besides INFO.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
-    /// See [`ServerRun::is_first`].
     is_first: bool,
-    /// True for a primary that may have been a replica.
-    is_promoted: bool,
-    /// The latest possible time of that promotion, if the server lets the client find one.
-    promoted_at: Option<TimerInstant>,
+    /// A server that counts as the first only because nobody has read the other clients' signs.
+    unchecked: Option<LocalServer>,
+    promotion: Promotion,
+    has_kept_data: bool,
+    is_witnessed: bool,
 }
 
 impl ServerWatch {
@@ -65,24 +62,21 @@ impl ServerWatch {
     }
 
     /// Adds a client. Returns true if an open connection's handshake lacks evidence that it needs.
-    pub(crate) fn add(&self, watch: Watch) -> bool {
+    pub(crate) fn add(&self, watch: &Watch) -> bool {
         let state = &mut *self.state.lock();
-        let needs_more = !state.is_watched || (watch.pauses && state.prefix.is_none());
+        let needs_more = Some(watch.mode) > state.mode;
         if needs_more {
-            state.known = None;
-        }
-        state.is_watched = true;
-        if watch.pauses {
-            state.prefix = Some(watch.prefix);
+            (state.mode, state.known) = (Some(watch.mode), None);
+            state.prefix.clone_from(&watch.prefix);
         }
         state.unsigned.retain(|client| client.strong_count() > 0);
-        state.unsigned.push(watch.presence);
+        state.unsigned.push(Weak::clone(&watch.presence));
         state.show_signs();
         needs_more
     }
 
     /// Examines a new connection to `endpoint`, which has reached `peer`. `stats` is its reply to
-    /// `INFO stats`. Only a promoted server gets further requests.
+    /// `INFO stats`. A server that was always a primary usually gets no further request.
     pub(crate) async fn examine(
         &self,
         open: &mut RawConnection,
@@ -91,20 +85,30 @@ impl ServerWatch {
         account: &Account,
     ) -> Result<Evidence, NodeFault> {
         let mut evidence = Evidence::default();
-        if !self.state.lock().is_watched {
-            return Ok(evidence);
-        }
+        let local = || LocalServer::at(endpoint, peer, info.run_id());
+        let (mode, prefix) = {
+            let mut state = self.state.lock();
+            let Some(mode) = state.mode.filter(|_| self.may_grant(info)) else {
+                return Ok(evidence);
+            };
+            evidence.unchecked = local();
+            evidence.is_first = evidence.unchecked.is_some();
+            state.first_met = state.first_met.take().or(evidence.unchecked.clone());
+            state.show_signs();
+            (mode, state.prefix.clone())
+        };
 
-        if let Some(place) = local_place(endpoint, peer) {
-            evidence.is_first = self.is_first_at(&place, info.run_id());
+        let is_old = info
+            .started()
+            .is_some_and(|at| at.elapsed() > PauseRule::LONGEST);
+        if mode == PauseMode::Unattended || (mode == PauseMode::Default && !is_old) {
+            evidence.read_signs();
         }
-        if let Some(prefix) = self.marker_prefix()
-            && info.may_be_promoted(stats)
-        {
-            let age = age_of_promotion(open, info, &prefix, account).await?;
-            let now = TimerInstant::now();
-            let date = |age| now.checked_sub(age).unwrap_or_else(|| info::earliest(now));
-            (evidence.is_promoted, evidence.promoted_at) = (true, age.map(date));
+        if mode != PauseMode::Off && self.failover == Failover::Never {
+            evidence.promotion = date_primary(open, (info, stats), &prefix, account).await?;
+        }
+        if mode == PauseMode::Unattended && !evidence.is_first {
+            evidence.has_kept_data = has_kept_data(open, account).await?;
         }
         Ok(evidence)
     }
@@ -114,151 +118,89 @@ impl ServerWatch {
     /// SAFETY RULE (protocol §10): a client that has seen the server change needs no other evidence.
     pub(crate) fn record(&self, info: Arc<ServerInfo>, mut evidence: Evidence) {
         let mut state = self.state.lock();
-        if let Some((earlier, known)) = state.known.take() {
-            if info.continues(&earlier) {
-                // Both dates are upper bounds. A marker that was deleted since starts no other pause.
-                let dates = known.promoted_at.into_iter().chain(evidence.promoted_at);
-                evidence.promoted_at = known.promoted_at.and(dates.min());
-                evidence.is_first = known.is_first;
-            } else {
-                evidence.is_first = false;
-                if evidence.is_promoted || (earlier.is_replica() && !info.is_replica()) {
-                    evidence.promoted_at.get_or_insert_with(TimerInstant::now);
-                }
+        state.is_at_replica = !self.may_grant(&info);
+        if state.is_at_replica {
+            return;
+        }
+
+        match state.known.take() {
+            Some((earlier, known)) if info.continues(&earlier) => {
+                let promotion = known.promotion.or_older(evidence.promotion);
+                evidence = Evidence { promotion, ..known };
+            }
+            None if !info.was_replica() => {}
+            _ => {
+                (evidence.is_first, evidence.unchecked) = (false, None);
+                evidence.is_witnessed = true;
+                evidence.promotion = evidence.promotion.witnessed(info.was_replica());
             }
         }
         state.known = Some((info, evidence));
     }
 
-    /// Returns what is known of the server, and true if it is a replica. `None` if no client pauses, or
-    /// the server refuses INFO.
-    #[inline]
-    pub(crate) fn run(&self) -> Option<(ServerRun, bool)> {
-        let state = self.state.lock();
-        let (info, evidence) = state.known.as_ref().filter(|_| state.prefix.is_some())?;
+    /// Completes the evidence for a job, whose records last longer than any pause.
+    pub(crate) fn look_far_back(&self) {
+        let state = &mut *self.state.lock();
+        if let (Some(PauseMode::Default), Some((_, evidence))) = (state.mode, &mut state.known) {
+            evidence.read_signs();
+        }
+    }
 
+    /// Returns what is known of the server. `None` if no client pauses, or the server refuses INFO.
+    #[inline]
+    pub(crate) fn run(&self) -> Option<ServerRun> {
+        let state = self.state.lock();
+        state.mode.filter(|mode| *mode != PauseMode::Off)?;
+        if state.is_at_replica {
+            // A replica grants nothing, so a grant means that it was promoted a moment ago.
+            let since_promotion = Some(Default::default());
+            return Some(ServerRun {
+                since_promotion,
+                ..ServerRun::default()
+            });
+        }
+
+        let (info, evidence) = state.known.as_ref()?;
         let (since, promoted_at) = match self.failover {
             Failover::Off => (info.started().or(info.took_over_at()), None),
-            // A replica grants nothing, so a grant means that it was promoted a moment ago.
-            _ if info.is_replica() => (None, Some(TimerInstant::now())),
             _ => (
                 info.started().max(info.took_over_at()),
-                evidence.promoted_at,
+                evidence.promotion.date(),
             ),
         };
-        let run = ServerRun {
+        let elapsed = |at: TimerInstant| at.elapsed();
+        Some(ServerRun {
             // The usual local server needs no reading of the clock.
-            age: since.filter(|_| !evidence.is_first).map(|at| at.elapsed()),
+            age: since.filter(|_| !evidence.is_first).map(elapsed),
             is_first: evidence.is_first,
-            since_promotion: promoted_at.map(|at| at.elapsed()),
-        };
-        Some((run, info.is_replica()))
+            since_promotion: promoted_at.map(elapsed),
+            has_kept_data: evidence.has_kept_data,
+            is_witnessed: evidence.is_witnessed,
+            restart_guard: None,
+        })
     }
 
-    /// Returns the prefix of a client that pauses after a promotion, if there is one.
-    fn marker_prefix(&self) -> Option<String> {
-        let prefix = self.state.lock().prefix.clone();
-        prefix.filter(|_| self.failover == Failover::Never)
+    /// With `failover=off`, even a replica may.
+    fn may_grant(&self, info: &ServerInfo) -> bool {
+        !info.is_replica() || self.failover == Failover::Off
     }
+}
 
-    /// Shows the first run id that this node has met at a local `place`. Returns false if a living client
-    /// has met another one there.
-    fn is_first_at(&self, place: &str, run_id: &str) -> bool {
-        // A socket's name has room for 107 bytes.
-        let digest = |text: &str| sha1_smol::Sha1::from(text).digest().to_string();
-        let place = format!("redsync/{}/", &digest(place)[..16]);
-        let own = format!("{place}{}/", &digest(run_id)[..16]);
-
-        let mut state = self.state.lock();
-        state.sign.get_or_insert_with(|| own.clone());
-        state.show_signs();
-        let pauses = state.prefix.is_some();
-        drop(state);
-
-        pauses && !signs::any(|sign| sign.starts_with(&place) && !sign.starts_with(&own))
+impl Evidence {
+    fn read_signs(&mut self) {
+        if let Some(server) = self.unchecked.take() {
+            self.is_first = server.is_first();
+        }
     }
 }
 
 impl State {
     fn show_signs(&mut self) {
-        let Some(text) = &self.sign else { return };
+        let Some(server) = &self.first_met else {
+            return;
+        };
         for client in self.unsigned.drain(..).filter_map(|it| it.upgrade()) {
-            let sign = Sign::show(&format!("{text}{:x}", random::number::<u64>()));
-            client.0.lock().extend(sign);
+            client.0.lock().extend(server.sign());
         }
     }
 }
-
-/// Returns a text that is the same for all clients of a server on this machine. `None` for other servers.
-fn local_place(endpoint: &Endpoint, peer: Option<SocketAddr>) -> Option<String> {
-    if let Endpoint::Unix(path) = endpoint {
-        let real = std::fs::canonicalize(path);
-        return Some(real.as_deref().unwrap_or(path).display().to_string());
-    }
-
-    // One server may listen on all loopback addresses, so only the port counts. A connection to 0.0.0.0
-    // goes to loopback too.
-    let (ip, port) = (peer?.ip().to_canonical(), peer?.port());
-    (ip.is_loopback() || ip.is_unspecified()).then(|| port.to_string())
-}
-
-/// Returns a lower bound of the time since the server's promotion, if the server lets the client find one.
-///
-/// Nothing in INFO dates a promotion. But it closes the links of the server's own replicas, so it is older
-/// than each of them. And the marker records when any client first saw the server as a primary.
-async fn age_of_promotion(
-    open: &mut RawConnection,
-    info: &ServerInfo,
-    prefix: &str,
-    account: &Account,
-) -> Result<Option<Duration>, NodeFault> {
-    let broken = |error| disconnect_before_use(&error);
-
-    let mut linked = None;
-    if info.replicas > 0 {
-        let list = Command::new("CLIENT")
-            .arg("LIST")
-            .arg("TYPE")
-            .arg("replica");
-        let links = open.request(&list).await.map_err(broken)?;
-        let links = replies::text(Reply::read(links, account)).unwrap_or_default();
-        let ages = links
-            .split(' ')
-            .filter_map(|field| field.strip_prefix("age=")?.parse::<u64>().ok());
-        // The server counts in whole seconds, so an age may be up to one second too long.
-        linked = ages
-            .max()
-            .map(|age| Duration::from_secs(age.saturating_sub(1)));
-    }
-    if linked > Some(ServerRun::RIVAL_TIME + ServerRun::LONGEST_WAIT) {
-        return Ok(linked);
-    }
-
-    // All prefixes share the failover guard's marker, so that only the first of them waits. A user who may
-    // not write it uses a key that the patterns for its prefix cover.
-    let own = (!prefix.is_empty()).then(|| format!("{{{prefix}}}:redsync:marker"));
-    for key in [MARKER].into_iter().chain(own.as_deref()) {
-        let script = scripts::MARKER
-            .head(true)
-            .number(1)
-            .arg(key)
-            .number(ANY_LAG);
-        let reply = open.request(&script).await.map_err(broken)?;
-        let marked = match unless_transient(reply, account)? {
-            Value::Array(parts) => match parts[..] {
-                [_, Value::Int(micros)] => Duration::from_micros(micros.unsigned_abs()),
-                _ => continue,
-            },
-            // The server will grant locks once it has a replica, or can save again.
-            Value::Error(error) if matches!(error.code(), "NOREPLICAS" | "MISCONF") => {
-                Duration::ZERO
-            }
-            _ => continue,
-        };
-        return Ok(linked.max(Some(marked)));
-    }
-    Ok(linked)
-}
-
-/// The replicas' lag, in seconds, that the marker's script accepts. The server applies its own limit.
-const ANY_LAG: u64 = 3_600;

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use super::{ReconnectingConnection, Shared};
 use crate::clock::node::{CoarseInstant, TimerInstant};
@@ -17,9 +16,9 @@ use crate::node::redis::dialect::faults::is_lasting_refusal;
 use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::redis::dialect::replies;
 use crate::node::watch::Watch;
-use crate::node::{CONNECT_TIMEOUT, NodeFault, Uptime};
+use crate::node::{NodeFault, Uptime};
 use crate::protocol::ServerRun;
-use crate::runtime::cold::{self, Cold};
+use crate::runtime::cold::Cold;
 
 impl ReconnectingConnection {
     /// Returns the server's INFO, after connecting if necessary. `None` if the server refuses INFO.
@@ -39,6 +38,8 @@ impl ReconnectingConnection {
                 .map(PrimaryEpoch::uptime)
                 .filter(|uptime| *uptime != Uptime::Unknown);
         }
+
+        self.shared.dialler.watch.look_far_back();
 
         // The last INFO is available even if the connection has just broken.
         let known = self.known_info()?;
@@ -80,47 +81,34 @@ impl ReconnectingConnection {
         })
     }
 
-    /// Implements [`Node::server_run`](crate::node::Node::server_run).
-    #[inline]
-    pub(crate) fn server_run(&self) -> Option<ServerRun> {
-        let watch = &self.shared.dialler.watch;
-        if Watch::beginning().is_some_and(|client| watch.add(client)) {
+    /// Makes the handshakes of a plain server collect the evidence for a client's pause.
+    pub(crate) fn watch(&self, client: &Watch) {
+        if !self.may_fail_over() && self.shared.dialler.watch.add(client) {
             self.disconnect();
         }
-
-        let (run, is_replica) = watch.run()?;
-        if is_replica {
-            self.look_for_promotion();
-        }
-        Some(run)
     }
 
-    /// Reads INFO again in the background, if the server was a replica and may grant leases now. A
-    /// replica's uptime is zero, so a caller that waits for it would otherwise wait forever.
-    #[cold]
-    fn look_for_promotion(&self) {
-        let may_grant = |it: &Arc<Connection>| !it.capabilities.was_replica.load(Ordering::Relaxed);
-        let Some(connection) = self.current().filter(may_grant) else {
-            return;
-        };
-        let mut asked_at = connection.role_asked_at.lock();
-        if asked_at.is_some_and(|at| at.elapsed() < ROLE_INTERVAL) {
-            return;
-        }
-        *asked_at = Some(TimerInstant::now());
+    /// Returns that evidence. `None` if no client pauses, or the server refuses INFO.
+    #[inline]
+    pub(crate) fn server_run(&self) -> Option<ServerRun> {
+        self.shared.dialler.watch.run()
+    }
 
-        let (shared, asked) = (Arc::clone(&self.shared), Arc::clone(&connection));
-        cold::spawn_in(&connection.runtime, async move {
-            let reading = tokio::time::timeout(CONNECT_TIMEOUT, shared.read_info(&asked)).await;
-            let connections = shared.connections.lock();
-            if let Ok(Ok(Some(server_info))) = reading
-                && !server_info.is_replica()
-                && connections.uses(&asked)
-            {
-                let promoted = shared.history.record_again(server_info);
-                shared.dialler.watch.record(promoted, Evidence::default());
-            }
-        });
+    /// Reads INFO again, because a server that was a replica when `connection` opened has been promoted.
+    pub(crate) async fn record_promotion(
+        &self,
+        connection: &Arc<Connection>,
+    ) -> Result<(), NodeFault> {
+        let server_info = self.shared.read_info(connection).await?;
+        let connections = self.shared.connections.lock();
+        if let Some(server_info) = server_info.filter(|_| connections.uses(connection)) {
+            let promoted = self.shared.history.record_again(server_info);
+            self.shared
+                .dialler
+                .watch
+                .record(promoted, Evidence::default());
+        }
+        Ok(())
     }
 
     /// Returns the latest INFO, without a round trip.
@@ -163,6 +151,3 @@ impl Shared {
         })
     }
 }
-
-/// How often the client asks a replica that grants leases whether it has been promoted.
-const ROLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -83,6 +83,7 @@ scripts! {
     PROBE: "probe.lua";
     DENIALS: "denials.lua";
     PERMITTED_NAMES: "permitted_names.lua";
+    DATE: "date.lua";
     MARKER: "marker.lua";
     RUN_ID: "run_id.lua";
 }

@@ -1,0 +1,105 @@
+use core::iter;
+
+use super::*;
+
+const ONE: Setup = Setup {
+    nodes: 1,
+    may_fail_over: false,
+    is_go: false,
+    is_unattended: false,
+};
+const THREE: Setup = Setup { nodes: 3, ..ONE };
+const GO: Setup = Setup {
+    is_go: true,
+    ..THREE
+};
+
+#[test]
+fn each_setting_setup_and_event_has_its_pause() {
+    // The seconds after a start, a first start on this machine, a promotion and none of these. The expiry
+    // is 8 s. The second row has a `max_expiry` of 30 s.
+    let none = [[0, 0, 0, 0], [0, 0, 0, 0]];
+    let default = [[8, 0, 20, 0], [30, 0, 42, 0]];
+    let guard = [[8, 8, 20, 0], [30, 30, 42, 0]];
+    let table = [
+        (None, [default, guard, default]),
+        (Some(true), [guard, guard, guard]),
+        (Some(false), [none, none, none]),
+    ];
+
+    let events = [run(0, None), first(), run(900, Some(0)), run(900, None)];
+    for (setting, expected) in table {
+        let pauses = [ONE, THREE, GO].map(|setup| {
+            let mode = PauseMode::of(setting, iter::empty(), setup).unwrap();
+            [None, Some(30)].map(|max_expiry| events.map(|run| left(mode, 8, max_expiry, run)))
+        });
+        assert_eq!(pauses, expected, "{setting:?}");
+    }
+}
+
+#[test]
+fn only_the_guard_and_an_unattended_lease_wait_for_more_than_a_minute() {
+    let kept = ServerRun {
+        has_kept_data: true,
+        ..run(3, None)
+    };
+    let events = [run(3, None), kept, first(), run(100, Some(0))];
+    let pauses = [PauseMode::Default, PauseMode::Unattended, PauseMode::Guard]
+        .map(|mode| events.map(|run| left(mode, 600, None, run)));
+
+    assert_eq!(
+        pauses,
+        [[57, 57, 0, 72], [597, 57, 0, 72], [597, 597, 600, 500]]
+    );
+}
+
+#[test]
+fn the_later_end_counts_and_a_hidden_age_does_not() {
+    let events = [run(900, Some(15)), run(1, Some(15)), ServerRun::default()];
+    assert_eq!(
+        events.map(|run| left(PauseMode::Default, 8, None, run)),
+        [5, 7, 0]
+    );
+}
+
+#[test]
+fn urls_count_unless_there_is_a_setting_and_must_agree() {
+    let (on, off) = (Some(true), Some(false));
+    for (setting, urls, mode) in [
+        (None, [off, off], Some(PauseMode::Off)),
+        (None, [None, on], Some(PauseMode::Guard)),
+        (None, [None, None], Some(PauseMode::Default)),
+        (None, [on, off], None),
+        (None, [None, off], None),
+        (on, [off, off], Some(PauseMode::Guard)),
+        (off, [on, off], Some(PauseMode::Off)),
+    ] {
+        assert_eq!(PauseMode::of(setting, urls.into_iter(), GO).ok(), mode);
+    }
+}
+
+/// Returns the whole seconds for which a lock with this `expiry` still waits.
+fn left(mode: PauseMode, expiry: u64, max_expiry: Option<u64>, run: ServerRun) -> u64 {
+    let expiry_of = |seconds| Expiry::new(Duration::from_secs(seconds)).unwrap();
+    let drift = |expiry| Drift::of(expiry, DriftFactor::new(0.0).unwrap()).unwrap();
+    let lease = (expiry_of(expiry), None);
+    let rule = PauseRule::new(mode, lease, max_expiry.map(expiry_of), drift);
+    let pause = rule.pause(Some(run), run.age.map_or(Uptime::Unknown, Uptime::AtLeast));
+    let withheld = pause.vote(Duration::ZERO).err();
+    withheld.map_or(0, |it| it.wait.unwrap().as_secs())
+}
+
+fn run(age: u64, since_promotion: Option<u64>) -> ServerRun {
+    ServerRun {
+        age: Some(Duration::from_secs(age)),
+        since_promotion: since_promotion.map(Duration::from_secs),
+        ..ServerRun::default()
+    }
+}
+
+fn first() -> ServerRun {
+    ServerRun {
+        is_first: true,
+        ..run(0, None)
+    }
+}

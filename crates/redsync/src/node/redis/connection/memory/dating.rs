@@ -1,0 +1,196 @@
+//! Finds out since when a plain server has been this primary (protocol §10).
+//!
+//! Nothing in INFO dates a promotion. But it is older than the marker, which records when any client first
+//! saw the server as a primary. It is older than each link of the server's own replicas, because it closes
+//! those. And it is older than any date that was known before. The oldest of these counts.
+
+use std::time::Duration;
+
+use super::known_dates;
+use crate::clock::node::TimerInstant;
+use crate::node::NodeFault;
+use crate::node::redis::config::account::Account;
+use crate::node::redis::connection::handshake::RawConnection;
+use crate::node::redis::dialect::client::{Command, Reply};
+use crate::node::redis::dialect::faults::{disconnect_before_use, unless_transient};
+use crate::node::redis::dialect::info::{self, ServerInfo, field};
+use crate::node::redis::dialect::keys::MARKER;
+use crate::node::redis::dialect::{replies, scripts};
+use crate::node::redis::wire::Value;
+use crate::protocol::PauseRule;
+
+/// When a primary was promoted.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum Promotion {
+    #[default]
+    Never,
+    /// The server lets the client find no date, so any pause would begin again with each process.
+    Undated,
+    /// At this time or earlier.
+    By(TimerInstant),
+}
+
+impl Promotion {
+    pub(super) const fn date(self) -> Option<TimerInstant> {
+        match self {
+            Self::By(at) => Some(at),
+            Self::Never | Self::Undated => None,
+        }
+    }
+
+    /// Adds a `later` finding on the same primary, which never starts or prolongs a pause.
+    pub(super) fn or_older(self, later: Self) -> Self {
+        match (self, later) {
+            (Self::By(one), Self::By(other)) => Self::By(one.min(other)),
+            _ => self,
+        }
+    }
+
+    /// Returns the promotion of a server that the client has just seen take over.
+    pub(super) fn witnessed(self, was_replica: bool) -> Self {
+        match self {
+            Self::Never if !was_replica => self,
+            _ => Self::By(self.date().unwrap_or_else(TimerInstant::now)),
+        }
+    }
+}
+
+/// Dates the server that has answered `info`, and `INFO stats` with `stats`.
+pub(super) async fn date_primary(
+    open: &mut RawConnection,
+    (info, stats): (&ServerInfo, &str),
+    prefix: &str,
+    account: &Account,
+) -> Result<Promotion, NodeFault> {
+    if !info.has_former_history() || info.is_replica() {
+        return Ok(Promotion::Never);
+    }
+
+    // A primary that restarts from a snapshot also names a former history. The proof of that may not last,
+    // so it is recorded as a date.
+    let primary = info.incarnation();
+    let remembered = known_dates::get(&primary);
+    let known = match remembered {
+        Some(NEVER) => return Ok(Promotion::Never),
+        _ if info.was_never_replica(stats) => Some(NEVER),
+        date => date,
+    };
+
+    let mut reading = Reading::take(open, info, known, prefix, account).await?;
+    let mut age = reading.age();
+    if info.replicas > 0 && reading.may_list && age <= Some(PauseRule::LONGEST) {
+        let linked = age_of_oldest_link(open, account).await?;
+        if let Some(linked) = linked.filter(|linked| Some(*linked) > age) {
+            let date = reading
+                .now
+                .map(|now| now.saturating_sub(linked.as_micros() as u64));
+            if date.is_some() {
+                reading = Reading::take(open, info, date, prefix, account).await?;
+            }
+            age = Some(linked);
+        }
+    }
+
+    let date = reading.date.or(known);
+    if let Some(date) = date.filter(|date| Some(*date) != remembered) {
+        known_dates::set(&primary, date);
+    }
+    let now = TimerInstant::now();
+    Ok(match age {
+        _ if date == Some(NEVER) => Promotion::Never,
+        Some(age) => Promotion::By(now.checked_sub(age).unwrap_or_else(|| info::earliest(now))),
+        None => Promotion::Undated,
+    })
+}
+
+/// The reply of `date.lua`. Times are microseconds of the server's clock.
+struct Reading {
+    now: Option<u64>,
+    date: Option<u64>,
+    /// False if the user is known to lack `CLIENT LIST`.
+    may_list: bool,
+}
+
+impl Reading {
+    /// Reads the stored dates, and adds the `known` one.
+    async fn take(
+        open: &mut RawConnection,
+        info: &ServerInfo,
+        known: Option<u64>,
+        prefix: &str,
+        account: &Account,
+    ) -> Result<Self, NodeFault> {
+        let script = scripts::DATE.head(true).number(0).arg(info.incarnation());
+        let known = known.map(|date| date.to_string()).unwrap_or_default();
+        let mut script = script.number(info.slaveof_calls()).arg(known).arg(MARKER);
+        // All prefixes share the failover guard's marker, so that only the first of them waits. A user who
+        // may not write it uses a key that the patterns for its prefix cover.
+        if !prefix.is_empty() {
+            script = script.arg(format!("{{{prefix}}}:redsync:marker"));
+        }
+
+        let reply = open.request(&script).await;
+        let reply = unless_transient(reply.map_err(|it| disconnect_before_use(&it))?, account)?;
+        let number = |index: usize| match &reply {
+            Value::Array(parts) => match parts.get(index)? {
+                Value::Int(number) => u64::try_from(*number).ok(),
+                Value::Text(digits) => std::str::from_utf8(digits).ok()?.parse().ok(),
+                _ => None,
+            },
+            _ => None,
+        };
+        Ok(Self {
+            may_list: number(0) != Some(0),
+            now: number(1),
+            date: number(2),
+        })
+    }
+
+    fn age(&self) -> Option<Duration> {
+        Some(Duration::from_micros(self.now?.saturating_sub(self.date?)))
+    }
+}
+
+async fn age_of_oldest_link(
+    open: &mut RawConnection,
+    account: &Account,
+) -> Result<Option<Duration>, NodeFault> {
+    let list = Command::new("CLIENT")
+        .arg("LIST")
+        .arg("TYPE")
+        .arg("replica");
+    let links = text(open, &list, account).await?;
+    let ages = links
+        .split(' ')
+        .filter_map(|field| field.strip_prefix("age=")?.parse::<u64>().ok());
+    // The server counts in whole seconds, so an age may be up to one second too long.
+    Ok(ages
+        .max()
+        .map(|age| Duration::from_secs(age.saturating_sub(1))))
+}
+
+/// Returns true if the server has started from an append-only file that had data.
+pub(super) async fn has_kept_data(
+    open: &mut RawConnection,
+    account: &Account,
+) -> Result<bool, NodeFault> {
+    let info = text(open, &Command::new("INFO").arg("persistence"), account).await?;
+    let is_zero = |name| field(&info, name).is_none_or(|count| count == "0");
+    // The base size is that of the file at the start, until it is rewritten.
+    let had_commands = !is_zero("aof_base_size") && field(&info, "aof_rewrites") == Some("0");
+    Ok(!is_zero("aof_enabled") && (had_commands || !is_zero("rdb_last_load_keys_loaded")))
+}
+
+/// Returns the reply to `command`, or nothing if the server refuses it.
+async fn text(
+    open: &mut RawConnection,
+    command: &Command,
+    account: &Account,
+) -> Result<String, NodeFault> {
+    let reply = open.request(command).await;
+    let reply = reply.map_err(|error| disconnect_before_use(&error))?;
+    Ok(replies::text(Reply::read(reply, account)).unwrap_or_default())
+}
+
+/// The date of a primary that never was a replica.
+const NEVER: u64 = 0;
