@@ -143,3 +143,16 @@ fn promoted() -> RedisServer {
     replica.command(&["REPLICAOF", "NO", "ONE"]);
     replica
 }
+
+#[test]
+fn a_command_outlasts_a_flush_and_says_so() {
+    let server = RedisServer::start();
+    let machine = machine(&server);
+    let holder = machine.start_sh("--expiry 10m job", "exec sleep 600");
+    wait_until("it holds the lock", SOON, || server.get("job").is_some());
+
+    server.command(&["FLUSHALL"]);
+
+    holder.wait_for_stderr("had lost in a flush");
+    assert!(server.get("job").is_some());
+}

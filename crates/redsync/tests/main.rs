@@ -31,6 +31,7 @@ mod connection {
 mod failover {
     mod default_pause;
     mod jobs;
+    mod put_back;
     mod replicas;
     mod restarted_nodes;
     mod restarted_single_server;

@@ -11,6 +11,7 @@ use crate::configuration::Search;
 use crate::eviction::{self, Eviction};
 use crate::failover::{self, Deployment, Resharding};
 use crate::once::{self, Once};
+use crate::put_back::{self, PutBack};
 use crate::restart::{self, Restart};
 use crate::rules::Rule;
 use crate::schedule::{self, Schedule};
@@ -59,6 +60,7 @@ pub fn configurations(is_quick: bool) -> Vec<&'static str> {
     let jobs = once::ALL.into_iter().map(|once| (once.name, once.is_quick));
     let others = [
         Restart::NAME,
+        PutBack::NAME,
         Eviction::NAME,
         Acknowledgement::NAME,
         MultiLockModel::NAME,
@@ -116,6 +118,7 @@ fn search(name: &str, broken: Option<Rule>, threads: usize, seed: u64) -> Option
     match name {
         Acknowledgement::NAME => Some(run(&Acknowledgement { broken }, threads, seed)),
         Restart::NAME => Some(run(&Restart { broken }, threads, seed)),
+        PutBack::NAME => Some(run(&PutBack { broken }, threads, seed)),
         Eviction::NAME => Some(run(&Eviction { broken }, threads, seed)),
         MultiLockModel::NAME => Some(run(&MultiLockModel { broken }, threads, seed)),
         Tries::NAME => Some(run(&Tries { broken }, threads, seed)),
@@ -202,6 +205,16 @@ impl Searched for Restart {
 
     fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
         restart::steps(path)
+    }
+}
+
+impl Searched for PutBack {
+    fn title(&self) -> (&'static str, &'static str) {
+        (Self::NAME, Self::WORDS)
+    }
+
+    fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
+        put_back::steps(path)
     }
 }
 

@@ -35,6 +35,7 @@
 //! | `moves` | what can happen next |
 //! | `failover` | a smaller model: a promoted replica may lack leases |
 //! | `restart` | a smaller model: a single server restarts while callers wait |
+//! | `put_back` | a smaller model: a holder puts its lock back on a server that has forgotten it |
 //! | `eviction` | a smaller model: a single server evicts leases, and the ledger restores them |
 //! | `acknowledgement` | a smaller model: grants that count once `WAIT` confirms them |
 //! | `several` | a smaller model: callers that want several names at once |
@@ -61,6 +62,7 @@ mod moves;
 pub mod node;
 mod once;
 mod properties;
+mod put_back;
 mod restart;
 mod rules;
 mod schedule;

@@ -92,6 +92,23 @@ rules! {
         "that pause is 12 s longer, for the former primary", "it lasts for one expiry";
     OtherRunIdsPause, "run-id-unnoticed", in "one-restarts",
         "a client that reconnects to another run id waits too", "it believes only the uptime";
+    // Holders put their locks back.
+    HoldersPutBack, "no-put-back", in "put-back",
+        "a holder puts its key back on a server that has forgotten it", "it waits for its renewal to fail";
+    HoldersDialAgain, "no-redial", in "put-back",
+        "a holder dials a broken connection again at once", "it finds a restart at its next renewal";
+    FlushesAreAnnounced, "flush-unannounced", in "put-back",
+        "the server announces a flush", "the holder finds it at its next renewal";
+    StillHoldersIgnoreFlushes, "any-holder-after-a-flush", in "put-back",
+        "a holder that does not renew ignores a flush", "it puts its key back then too";
+    PausedCallersWriteNothing, "paused-callers-write", in "put-back",
+        "a caller that the pause holds back writes no key", "it writes one that does not count";
+    WaitersHoldBack, "waiter-beats-holder", in "put-back",
+        "a waiter holds back for a moment after a flush", "it asks at once";
+    PutBacksCheckTheCounter, "counter-ignored", in "put-back",
+        "no key is put back if the fence counter shows another turn", "any free name is taken";
+    ReleasesFollowPutBacks, "put-back-outlives-release", in "put-back",
+        "a release is repeated if a put-back may have followed it", "it is sent once";
     // The ledger of a server that evicts keys.
     EvictedLeasesAreRestored, "no-restore", in "one-evicts",
         "each script first restores an evicted lease from the ledger", "it only writes the ledger";

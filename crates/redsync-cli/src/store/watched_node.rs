@@ -1,5 +1,5 @@
 //! Remembers why a server refuses to grant locks, for the progress of a wait. An inspection cannot
-//! show that: a server that refuses writes still answers reads.
+//! show that: a server that refuses writes still answers reads. Also reports each lock that is put back.
 
 use std::fmt;
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
@@ -12,17 +12,21 @@ use redsync::node::{
 use redsync::redis::RedisNode;
 use redsync::{LockName, Token};
 
+use crate::report::Report;
+
 /// A server, and its refusal of the latest request for a lock.
 #[derive(Debug)]
 pub(crate) struct WatchedNode {
     node: RedisNode,
     refusal: Mutex<Option<NodeFault>>,
+    report: Report,
 }
 
 impl WatchedNode {
-    pub(crate) const fn new(node: RedisNode) -> Self {
+    pub(crate) const fn new(node: RedisNode, report: Report) -> Self {
         Self {
             node,
+            report,
             refusal: Mutex::new(None),
         }
     }
@@ -76,7 +80,15 @@ impl Node for WatchedNode {
     }
 
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
-        self.node.extend(claim, if_free)
+        Box::pin(async move {
+            let extended = self.node.extend(claim, if_free).await?;
+            if let (Extended::Retaken, Some(cause)) = (&extended, claim.put_back_after()) {
+                let (name, node) = (&claim.name, &self.node);
+                let message = format!("put lock {name:?} back, which {node} had lost in a {cause}");
+                self.report.note("put_back", &message);
+            }
+            Ok(extended)
+        })
     }
 
     fn enter<'a>(&'a self, client: &'a ClientId, places: &'a [Place]) -> Answer<'a, Entered> {

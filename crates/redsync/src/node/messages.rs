@@ -10,13 +10,13 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::watch::Watch;
+use super::watch::{Forgetting, Watch};
 use super::{Acquired, Holder, NodeFault, TimeLeft};
 use crate::protocol::node::{self, Lock, NodeToken, Queue, Step};
 pub use crate::protocol::node::{Placed, Succession};
 use crate::protocol::{
-    Expiry, Extended, Fence, IfFree, Instant, InvalidOption, LockName, Proposal, Round, Ticket,
-    Token,
+    Expiry, Extended, Fence, IfFree, Instant, InvalidOption, LockName, PauseRule, Proposal, Round,
+    Ticket, Token,
 };
 
 /// A request for a lease: this name, for this token, for this long.
@@ -33,6 +33,8 @@ pub struct Claim {
     pub fence: Option<Proposal>,
     /// True if all clients pause for the longest expiry after a failover.
     pub(crate) trusts_pause: bool,
+    /// Present if the node should write nothing while its pause keeps the lock from being granted.
+    pub(crate) pause_rule: Option<PauseRule>,
     pub(crate) purpose: Purpose,
 }
 
@@ -47,6 +49,10 @@ pub(crate) enum Purpose {
     HoldRetry,
     /// The lease is a job's run record or note, which even a full server must store.
     Record,
+    /// The server has forgotten the lease. A retake must not hide that another client has had a turn since.
+    PutBack(Forgetting),
+    /// The server has forgotten a waiter's queue entry, and perhaps a holder. It should grant nothing.
+    Rejoin,
 }
 
 // Only the public fields count, so that a claim equals the one that a program builds from them.
@@ -66,6 +72,7 @@ impl Claim {
             expiry,
             fence: None,
             trusts_pause: false,
+            pause_rule: None,
             purpose: Purpose::Work,
         }
     }
@@ -75,6 +82,15 @@ impl Claim {
     pub const fn fenced(mut self, proposal: Proposal) -> Self {
         self.fence = Some(proposal);
         self
+    }
+
+    /// Returns why the holder puts this lease back, if it does. Only the `redsync` command uses this.
+    #[doc(hidden)]
+    pub const fn put_back_after(&self) -> Option<&'static str> {
+        match self.purpose {
+            Purpose::PutBack(cause) => Some(cause.as_str()),
+            _ => None,
+        }
     }
 
     /// Returns the claim as one for a job's run record or note.
@@ -162,6 +178,8 @@ pub struct Entered {
     pub micros: u64,
     /// How soon the client has to poll again, if the node cannot push grants to this client.
     pub ask_within: Option<Duration>,
+    /// When all these waiters must ask again, because a pause has kept them from a place or a grant.
+    pub(crate) held_back_for: Option<Duration>,
 }
 
 impl Entered {
@@ -172,6 +190,7 @@ impl Entered {
             holder,
             micros,
             ask_within: None,
+            held_back_for: None,
         }
     }
 

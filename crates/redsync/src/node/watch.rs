@@ -1,5 +1,6 @@
 //! Tells a node that its client relies on [`Node::server_run`](super::Node::server_run), so that its
-//! handshakes collect the evidence for that. Other nodes write no marker and open no socket.
+//! handshakes collect the evidence for that, and tells the client when the server has forgotten its leases.
+//! Other nodes write no marker and open no socket.
 //!
 //! The [`Watch`] travels in the [`ClientId`](super::ClientId) of the call to `listen`, because every
 //! wrapper of a node passes that on.
@@ -8,9 +9,11 @@
     allow(dead_code, reason = "only a Redis node watches its server")
 )]
 
+use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-use crate::protocol::PauseMode;
+use crate::protocol::{Holder, PauseMode, PauseRule, TimeLeft};
 use crate::sync::Mutex;
 use crate::sys::signs::Sign;
 
@@ -22,7 +25,67 @@ pub(crate) struct Watch {
     /// A client that never pauses still shows its signs.
     pub(crate) mode: PauseMode,
     pub(crate) presence: Weak<Presence>,
+    /// The client, and its index for this node.
+    pub(crate) watcher: Option<(Weak<dyn Watcher>, usize)>,
 }
+
+// A program can only compare, copy and print the id that carries it.
+impl RefUnwindSafe for Watch {}
+
+/// A client, as a node that it watches sees it.
+pub(crate) trait Watcher: Send + Sync {
+    /// Records that `node` may have lost its leases. It is called within a runtime, before any reply of
+    /// that server is passed on, and calls no node.
+    fn forgot(self: Arc<Self>, node: usize, cause: Forgetting);
+
+    /// Returns true if a guard would put a lease back on `node`.
+    fn has_lease_on(&self, node: usize) -> bool;
+
+    /// Returns true if too few nodes can grant a lock with this `rule` now.
+    fn lacks_quorum(&self, rule: PauseRule) -> bool;
+}
+
+/// Why a server may have lost its leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Forgetting {
+    /// Another process has taken its place.
+    Restart,
+    Promotion,
+    /// Of any database, because the server does not say which.
+    Flush,
+}
+
+impl Forgetting {
+    pub(crate) const fn is_flush(self) -> bool {
+        matches!(self, Self::Flush)
+    }
+
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            Self::Restart => "restart",
+            Self::Promotion => "promotion",
+            Self::Flush => "flush",
+        }
+    }
+}
+
+/// For how long after it has learnt of that a holder may put its lease back, unless the server pauses for longer.
+pub(crate) const PUT_BACK_TIME: Duration = Duration::from_secs(1);
+
+/// Returns what a node names as the holder of a free lock that it will not grant for the time that is `left`.
+pub(crate) fn vacancy(left: Duration) -> Holder {
+    Holder::new(VACANCY, TimeLeft::For(left))
+}
+
+/// Returns that time, if `holder` is a [`vacancy`].
+pub(crate) fn vacant_for(holder: &Holder) -> Option<Duration> {
+    match holder.time_left() {
+        TimeLeft::For(left) if holder.token() == VACANCY => Some(left),
+        _ => None,
+    }
+}
+
+const VACANCY: &str = "redsync:paused";
 
 /// The signs by which other clients on this machine see which local servers a living client has met.
 #[derive(Debug, Default)]

@@ -90,7 +90,7 @@ fn a_try_during_the_pause_does_not_take_its_own_waiter_for_a_holder() {
         let mutex = remote(network, &server).mutex("name").expiry(LONG);
         let trying = async {
             sleep(secs(1)).await;
-            assert!(server.get("name").is_some());
+            assert!(server.keys().is_empty());
             pause_of(&mutex).await
         };
 
@@ -262,6 +262,19 @@ async fn a_primary_that_restarts_from_a_snapshot_is_not_promoted() {
         primary.command(routine);
         assert_free(&local(&primary).await).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_primary_that_was_told_to_follow_another_counts_as_promoted_although_it_had_no_input() {
+    let (primary, replica) = primary_and_replica();
+    primary.command(&["SAVE"]);
+    drop(replica);
+    primary.restart();
+
+    primary.command(&["REPLICAOF", "127.0.0.1", "1"]);
+    primary.command(&["REPLICAOF", "NO", "ONE"]);
+
+    assert!(pause_of(&local(&primary).await).await.is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -39,7 +39,7 @@ async fn assert_waits<T>(waiter: &JoinHandle<T>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiters_keep_the_key_and_do_not_start_beside_the_holder() {
+async fn waiters_leave_the_key_to_the_holder_and_do_not_start_beside_it() {
     let server = RedisServer::start();
     let holder = mutex(&server, LONG).await.held().await;
     let waiters = [
@@ -48,8 +48,10 @@ async fn waiters_keep_the_key_and_do_not_start_beside_the_holder() {
     ];
 
     server.restart();
-    wait_until("one waiter has the key, and one waits", DEADLINE, || {
-        server.waiting("app:name") == 1
+    wait_until("the holder has its key again", DEADLINE, || {
+        server
+            .get("app:name")
+            .is_some_and(|it| it == holder.token().as_str())
     });
 
     assert_waits(&waiters[0]).await;
@@ -58,26 +60,18 @@ async fn waiters_keep_the_key_and_do_not_start_beside_the_holder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_does_not_trust_the_lock_that_another_waiter_hands_to_it() {
+async fn a_waiter_does_not_start_beside_a_holder_that_cannot_put_its_lock_back() {
     let server = RedisServer::start();
-    let _holder = mutex(&server, LONG).await.held().await;
-    let waiters = [
-        queue(&server, mutex(&server, LONG).await.owner("0")),
-        queue(&server, mutex(&server, LONG).await.owner("1")),
-    ];
+    let _holder = mutex(&server, LONG).await.restart_guard(false).held().await;
+    let waiter = queue(&server, mutex(&server, LONG).await);
+
     server.restart();
-    wait_until("one waiter has the key, and one waits", DEADLINE, || {
-        server.waiting("app:name") == 1
-    });
-    let token = server.get("app:name").unwrap();
-    let first = usize::from(redsync::Token::from_text(token).unwrap().owner() == Some("1"));
-
-    waiters[first].abort();
-    wait_until("the other waiter has the key", DEADLINE, || {
-        server.waiting("app:name") == 0
+    wait_until("the waiter has looked", DEADLINE, || {
+        server.command_count("get") > 0
     });
 
-    assert_waits(&waiters[1 - first]).await;
+    assert_waits(&waiter).await;
+    assert!(server.keys().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -113,7 +107,7 @@ async fn callers_that_poll_or_wait_for_a_slot_do_not_start_beside_the_holder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_gets_the_lock_one_expiry_after_the_restart() {
     let server = RedisServer::start();
-    let holder = mutex(&server, secs(4)).await.held().await;
+    let holder = mutex(&server, secs(4)).await.renew(false).held().await;
     let waiter = queue(&server, mutex(&server, secs(4)).await.wait(LONG));
 
     server.restart();

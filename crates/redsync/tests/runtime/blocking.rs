@@ -165,7 +165,7 @@ fn errors_are_the_same_as_with_async() {
     let refused = redsync.mutex("").lock().unwrap_err();
     assert_eq!(refused.to_string(), "invalid name: it is empty");
     let guard = redsync.mutex("name").lock().unwrap();
-    server.flushall();
+    server.command(&["DEL", "name"]);
     assert_eq!(
         guard.unlock().unwrap_err().kind(),
         ErrorKind::AlreadyExpired

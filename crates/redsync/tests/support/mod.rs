@@ -12,6 +12,7 @@ pub(crate) mod network;
 #[path = "../../examples/own_client.rs"]
 pub(crate) mod own_client;
 pub(crate) mod ported;
+pub(crate) mod put_back;
 pub(crate) mod route;
 pub(crate) mod runtimes;
 pub(crate) mod scripted;

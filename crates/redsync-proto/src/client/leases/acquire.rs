@@ -150,6 +150,15 @@ impl Leases {
         (number, nodes)
     }
 
+    /// Registers that the extension `number` may also put the lease back on `node`, which has forgotten it.
+    /// Returns false if it must not.
+    ///
+    /// SAFETY RULE (protocol §10): one step checks that the client still holds the lock, and makes any later
+    /// release expect this lease.
+    pub fn put_back(&mut self, node: usize, number: RequestNumber, now: Instant) -> bool {
+        self.standing(now) == Standing::Held && self.requests.put_back(node, number)
+    }
+
     /// Registers a holder's request to enter the queue of `node`, where it lacks the lease. Returns
     /// `None` if the request must not be sent.
     ///
@@ -364,7 +373,7 @@ impl Leases {
                 record.state = NodeState::Granted;
                 record.unconfirmed = unconfirmed;
             }
-            Some(Kind::Extend | Kind::Retake | Kind::Release { .. }) | None => {}
+            Some(Kind::Extend | Kind::Retake | Kind::PutBack | Kind::Release { .. }) | None => {}
         }
     }
 

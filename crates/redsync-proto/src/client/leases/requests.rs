@@ -60,6 +60,8 @@ pub(super) enum Kind {
     Extend,
     /// Extend the lease, or grant it again if the name is free.
     Retake,
+    /// The same, on a node that has forgotten it. A release is repeated until this is answered.
+    PutBack,
     Release {
         /// True if the client did not know whether the node had granted the lease.
         is_uncertain: bool,
@@ -84,7 +86,10 @@ impl Kind {
     /// Returns true if the request may leave a lease or a queue entry where there was none.
     /// [`Kind::Retake`] may leave a lease, too, but the node never queues the token for it.
     const fn may_queue(self) -> bool {
-        matches!(self, Self::Acquire | Self::Enter | Self::Yield)
+        matches!(
+            self,
+            Self::Acquire | Self::Enter | Self::Yield | Self::PutBack
+        )
     }
 
     const fn is_release(self) -> bool {
@@ -170,6 +175,16 @@ impl Requests {
             end,
             may_overtake_grant,
         });
+    }
+
+    /// Turns the extension `number` to `node` into a put-back. Returns false if it has been answered.
+    pub(super) fn put_back(&mut self, node: usize, number: RequestNumber) -> bool {
+        let is_wanted =
+            |it: &&mut Request| (it.node, it.number) == (node, number) && it.is_unanswered();
+        let request = self.0.iter_mut().find(is_wanted);
+        request
+            .map(|request| request.kind = Kind::PutBack)
+            .is_some()
     }
 
     /// Limits `trusted` to what the unanswered requests to `node` allow.

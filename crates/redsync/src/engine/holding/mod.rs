@@ -7,6 +7,7 @@
 //!    [`late_replies`] counts those that miss their timeout, and [`repair`] regains a lease that one
 //!    node has lost.
 //!
+//! [`put_back`] renews at once on a server that has forgotten its leases.
 //! [`by_caller`] and [`adopt`] extend a lock outside of that schedule. [`work`] records who works
 //! under the guard.
 
@@ -15,6 +16,7 @@ pub(super) mod by_caller;
 pub(crate) mod extend;
 pub(super) mod late_replies;
 pub(super) mod loss;
+pub(crate) mod put_back;
 pub(crate) mod renewal;
 pub(crate) mod renewer;
 pub(super) mod repair;

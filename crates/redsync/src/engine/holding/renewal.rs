@@ -24,6 +24,7 @@ use crate::engine::state::{Inner, TokenState};
 use crate::error::Error;
 use crate::events;
 use crate::node::IfFree;
+use crate::node::watch::PUT_BACK_TIME;
 use crate::protocol::leases::Standing;
 use crate::protocol::{Expiry, Instant, RequestTimeout};
 use crate::random;
@@ -51,6 +52,8 @@ impl TokenState {
         }
 
         self.engine.renewer.add(self);
+        // The server may have forgotten the lease while its grant was on the way.
+        self.put_back_soon(Duration::ZERO);
     }
 
     /// Plans a renewal after a third of the remaining time, minus a jitter of up to 10 %. The
@@ -120,6 +123,7 @@ impl TokenState {
         let number = self.lock().renewal.last_number;
         let renewal = Renewal {
             began: self.engine.clock.now(),
+            notices: self.engine.notices.count(),
             state: self,
             number,
             result: None,
@@ -202,6 +206,8 @@ struct Renewal {
     state: Arc<TokenState>,
     number: u32,
     began: Instant,
+    /// The number of the latest notice by then.
+    notices: u32,
     result: Option<Result<(), Error>>,
 }
 
@@ -227,12 +233,15 @@ impl Renewal {
             return;
         }
 
+        let is_forgotten = state.has_open_notice();
         let request = {
             let mut inner = state.lock();
             // There is no request if `max_hold` leaves no time, or too little.
             let expiry = state.renewal_expiry(&inner, now);
+            let expiry =
+                expiry.or_else(|| is_forgotten.then(|| state.expiry_to_put_back(&inner, now))?);
             let config = expiry.and_then(|expiry| state.config.with_expiry(expiry).ok());
-            // A node that has lost the lease does not get it back here. A late reply still counts.
+            // A late reply still counts.
             config.map(|config| {
                 inner.register_extension(config, IfFree::Leave, IfLate::CountLater, now)
             })
@@ -281,6 +290,12 @@ impl Drop for Renewal {
         };
 
         state.engine.renewer.reschedule(state);
+        let has_tried = state.engine.notices.count() == self.notices;
+        state.put_back_soon(if has_tried {
+            PUT_BACK_TIME / 8
+        } else {
+            Duration::ZERO
+        });
         // The renewal has failed, or was the last one under `max_hold`. Tasks that wait for the loss may
         // also wait for this risk.
         if state.at_risk_from().is_some() {
@@ -326,6 +341,8 @@ pub(in crate::engine) struct RenewalState {
     jitter: Option<u8>,
     /// The error of the last extension, if it failed.
     pub(super) last_error: Option<Arc<Error>>,
+    /// For each node, the number of the last notice that a put-back has answered. Usually empty.
+    pub(super) answered_notices: Vec<u32>,
 }
 
 #[derive(Clone, Copy)]
@@ -350,12 +367,20 @@ impl RenewalState {
             since: Instant::from_nanos(0),
             jitter: None,
             last_error: None,
+            answered_notices: Vec::new(),
         }
     }
 
     /// Brings the planned renewal forward to `latest`, if there is one.
     fn renew_by(&mut self, latest: Instant) {
         self.renew_at = self.renew_at.map(|at| at.min(latest));
+    }
+
+    /// Plans a renewal by `latest`, even for a guard that is not renewed. One in flight plans that at its end.
+    pub(super) fn insist_by(&mut self, latest: Instant) {
+        if self.in_flight.is_none() {
+            self.renew_at = Some(self.renew_at.map_or(latest, |at| at.min(latest)));
+        }
     }
 
     /// Returns when to retry a failed renewal. It started at `began`, and the guard has this much time `left`.

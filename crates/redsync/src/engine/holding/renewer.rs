@@ -192,6 +192,10 @@ impl Renewer {
         deadlines.guards.values().any(|guard| predicate(guard))
     }
 
+    pub(super) fn all_guards(&self) -> Vec<Arc<TokenState>> {
+        self.deadlines.lock().guards.values().cloned().collect()
+    }
+
     pub(crate) fn for_each_guard(&self, mut visit: impl FnMut(&TokenState)) {
         for guard in self.deadlines.lock().guards.values() {
             visit(guard);

@@ -78,7 +78,8 @@ impl TokenState {
                     .0
                     .extract_if(.., |(node, _)| *node == index)
                     .next();
-                if entry.is_some() || matches!(reply, Extended::Retaken) {
+                let is_retake = extension.if_free == IfFree::Retake;
+                if entry.is_some() || (is_retake && matches!(reply, Extended::Retaken)) {
                     events::retaken(&self.config.claim.name, &*self.engine.nodes[index]);
                 }
             }
@@ -122,6 +123,7 @@ impl TokenState {
         // With a fence, the handover would raise the node's counter beyond the holder's.
         let claim = Claim {
             fence: None,
+            pause_rule: None,
             ..config.claim
         };
         let place = Place::new(claim, Ticket::HOLDER, Round::HOLDER);

@@ -16,7 +16,7 @@ use crate::engine::request_timer::RequestTimer;
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::node::overdue::Overdue;
-use crate::node::{Answer, Entered, NodeFault, Place, Placed};
+use crate::node::{Answer, Entered, NodeFault, Place, Placed, Purpose};
 use crate::protocol::Instant;
 use crate::protocol::leases::RequestNumber;
 use crate::protocol::timetable::{Asked, LINGER};
@@ -204,7 +204,13 @@ impl Request {
         kind: RequestKind,
         parts: Vec<Part>,
     ) -> Self {
-        let place = |(entry, number): &Part| entry.waiter.state.queue_entry(entry.ticket, *number);
+        let place = |(entry, number): &Part| {
+            let mut place = entry.waiter.state.queue_entry(entry.ticket, *number);
+            if entry.waiter.state.holds_back_after_flush(index) {
+                place.claim.purpose = Purpose::Rejoin;
+            }
+            place
+        };
         let places: Vec<Place> = parts.iter().map(place).collect();
 
         let mut configs = parts.iter().map(|(entry, _)| &entry.waiter.state.config);
@@ -235,6 +241,7 @@ impl Request {
             let name = &places[0].claim.name;
             let needs_uptime = has_restart_guard
                 && (has_granted
+                    || entered.held_back_for.is_some()
                     || first.is_some_and(|entry| {
                         let state = &entry.waiter.state;
                         state.is_other_candidate(&entered.holder, entry.sent)

@@ -205,6 +205,9 @@ impl Queue {
                     engine.node_clocks.correction(ticket, drawn_at)
                 });
                 timetable.placed(index, entry, *placed, entered.ask_within, now);
+                if let Some(time) = entered.held_back_for {
+                    timetable.ask_by(&entry.token, index, now + time);
+                }
                 if request.is_yield() {
                     timetable.yielded(&entry.token, matches!(placed, Placed::Granted(_)));
                 }

@@ -202,6 +202,7 @@ impl Engine {
                 prefix: self.defaults.prefix.iter().map(|it| it.as_str()).collect(),
                 mode: self.defaults.pause_mode,
                 presence: Weak::clone(&self.presence),
+                watcher: Some((Weak::<Self>::clone(&self.this), index)),
             });
             self.nodes[index].listen(&client, Arc::downgrade(&listener));
             listener

@@ -30,12 +30,8 @@ use std::time::Duration;
 use self::config::address;
 use self::config::credentials::CredentialsFn;
 use self::dialect::client::Client;
-use self::dialect::keys::Keys;
-use self::dialect::replies::{parse_inspection, unexpected};
-use self::dialect::scripts;
 use self::doctor::examine::{Examination, examine};
 use self::ops::acquire::acquire;
-use self::ops::eval::run_script;
 use self::ops::extend::extend_lease;
 use self::ops::failover::FailoverGuard;
 use self::ops::hints::Hints;
@@ -47,7 +43,6 @@ use self::ops::queue::enter_queue;
 use self::ops::release::{recall, release_lease};
 use self::ops::takeovers::Takeovers;
 use self::route::Route;
-use self::wire::Command;
 use super::{
     Acquired, Answer, Claim, ClientId, Entered, Extended, Holder, IfFree, InvalidUrl, Listener,
     Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Search, Succession, Uptime,
@@ -156,6 +151,7 @@ impl RedisNode {
                 prefix,
                 mode,
                 presence,
+                watcher: None,
             });
         }
     }
@@ -338,14 +334,7 @@ impl Node for RedisNode {
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
-        Box::pin(async move {
-            let keys = Keys::new(name).all();
-            let arguments = |command: Command| command.number(Look::SHOWN as u64);
-            let reply = run_script(&self.route, name, &scripts::INSPECT, &keys, &arguments);
-
-            let reply = reply.await?;
-            parse_inspection(&reply).ok_or_else(|| unexpected("the inspect script", &reply))
-        })
+        Box::pin(ops::paused::inspect(&self.route, name))
     }
 
     fn holders<'a>(&'a self, names: &'a [LockName]) -> Option<Answer<'a, Vec<Option<Holder>>>> {

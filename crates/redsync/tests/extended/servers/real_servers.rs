@@ -134,3 +134,8 @@ const PARTS: usize = 4;
 /// A client that needed the renewal of its place to notice each handover would get about one turn
 /// in a part.
 const FEWEST_TURNS: u32 = 10;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_kind_of_lock_is_put_back_on_valkey() {
+    crate::support::put_back::each_kind_is_put_back(redsync_testkit::valkey).await;
+}

@@ -80,7 +80,7 @@ pub(super) struct Dialler {
     /// Present for a member of a cluster.
     pub(super) membership: Option<Arc<Membership>>,
     pub(super) lookups: Lookups,
-    pub(super) watch: ServerWatch,
+    pub(super) watch: Arc<ServerWatch>,
     pub(super) predecessors: Arc<Predecessors>,
 }
 
@@ -105,6 +105,7 @@ struct Greeted {
     address: Option<SocketAddr>,
     /// True for a replica, unless it accepts writes and the URL has `failover=off`.
     grants_no_locks: bool,
+    may_track: bool,
 }
 
 impl Dialler {
@@ -114,7 +115,7 @@ impl Dialler {
         predecessors: Arc<Predecessors>,
     ) -> Self {
         Self {
-            watch: ServerWatch::new(address.failover),
+            watch: Arc::new(ServerWatch::new(address.failover)),
             address,
             pushes,
             awaited_slots: Mutex::default(),
@@ -128,6 +129,11 @@ impl Dialler {
             lookups: Lookups::default(),
             predecessors,
         }
+    }
+
+    /// Returns true if the address has accepted a connection during the latest dial.
+    pub(super) fn was_accepted(&self) -> bool {
+        self.is_connected.load(Ordering::Relaxed)
     }
 
     /// Tells the callers that wait on this server that they may have missed a push.
@@ -166,7 +172,7 @@ impl Dialler {
 
             self.dial_until_answered(None).await.map_err(|fault| {
                 let is_member = matches!(self.address.target, Target::Member(_));
-                let is_unanswered = !self.is_connected.load(Ordering::Relaxed);
+                let is_unanswered = !self.was_accepted();
                 if is_member && is_unanswered && fault.remedy().is_none() {
                     self.name_server(fault).with_fix(
                         "if that server is up, make it announce an address that clients can reach \
@@ -241,7 +247,7 @@ impl Dialler {
             return dialled;
         }
 
-        let message = if self.is_connected.load(Ordering::Relaxed) {
+        let message = if self.was_accepted() {
             format!(
                 "it accepts connections but sends nothing within {CONNECT_TIMEOUT:?}; it may be \
                  hung, or not be a Redis server"
@@ -286,6 +292,7 @@ impl Dialler {
             statistics,
             address,
             grants_no_locks,
+            may_track,
         } = self.greet_first_usable(&endpoint, better_than).await?;
 
         let subscriptions_fail = capabilities.has_pushes && self.subscriptions.keeps_failing();
@@ -319,6 +326,17 @@ impl Dialler {
                 connection.epoch = Some(opening.await?);
                 connection.restart_timers();
             }
+        }
+
+        if may_track && self.watch.is_for_holders() {
+            // With no key, the server only announces each flush. After a refusal, a holder finds a flush
+            // by its next renewal.
+            let track = Command::new("CLIENT")
+                .arg("TRACKING")
+                .arg("ON")
+                .arg("OPTIN");
+            drop(connection.wire.send(&track));
+            evidence.hears_flushes = true;
         }
 
         let connection = Arc::new(connection);
@@ -489,6 +507,7 @@ impl Dialler {
             server_info.get_or_insert_default().warn_unverified();
         }
         Ok(Greeted {
+            may_track: capabilities.is_genuine && !greeting.denies_tracking(),
             established,
             capabilities,
             server_info,

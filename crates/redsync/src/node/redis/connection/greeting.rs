@@ -84,6 +84,11 @@ impl Greeting {
         })
     }
 
+    /// Returns true if the server has said that the user may not run `CLIENT TRACKING`.
+    pub(super) fn denies_tracking(&self) -> bool {
+        matches!(&self.ledger, Some(Reply::Array(words)) if matches!(words.get(2), Some(Reply::Int(0))))
+    }
+
     /// Decides whether the connection keeps the ledger.
     pub(super) async fn ledger(
         &self,

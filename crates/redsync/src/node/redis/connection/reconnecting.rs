@@ -1,5 +1,5 @@
 //! Keeps one connection to a server open, and opens a new one when it is gone. `connections` has
-//! the rules, `replacement` reports a connection's faults to them, and `upgrade` looks for a better
+//! the rules, `replacement` reports a connection's faults to them, and `redial` dials for holders, `upgrade` looks for a better
 //! connection. `server_info` says what
 //! is known of the server, and `requests` sends the requests.
 //!
@@ -7,6 +7,7 @@
 //! before their deadlines begin, and fail fast while the server is known to be down.
 
 mod connections;
+mod redial;
 mod replacement;
 mod server_info;
 mod upgrade;
@@ -67,6 +68,8 @@ pub(crate) struct Shared {
     /// The engine's estimate for this node. It learns of each new connection, also of one that a
     /// release or a waiter opens outside of its scope.
     latency: Mutex<Option<Arc<LatencyEstimate>>>,
+    /// Locked by the one task that dials for holders.
+    redialling: Arc<tokio::sync::Mutex<()>>,
     is_reported: bool,
     /// What the server said when its health was last reported.
     last_reported: Mutex<Option<ServerInfo>>,
@@ -142,6 +145,7 @@ impl ReconnectingConnection {
             was_genuine: AtomicBool::new(false),
             last_connect_duration: Mutex::default(),
             latency: Mutex::default(),
+            redialling: Arc::default(),
             is_reported,
             last_reported: Mutex::default(),
         };

@@ -238,19 +238,32 @@ impl ServerInfo {
 
     /// Returns true if the server's reply to `INFO stats` proves that this process has followed no other.
     ///
-    /// A replica that is promoted before it has synchronised has had no input either. But it has no backlog,
-    /// which a primary restores from its snapshot.
+    /// A replica that is promoted before it has synchronised has had no input either. But only a process that
+    /// starts as a primary restores a backlog, and that one needs two calls to be demoted and promoted.
     pub(crate) fn was_never_replica(&self, stats: &str) -> bool {
-        let kept_role = |it: &CommandCounts| it.role_changes == [0; 3] && !self.is_cluster;
+        let kept_role = |counts: &CommandCounts| match counts.role_changes.iter().max() {
+            Some(0) => self.has_backlog || !self.is_cluster,
+            _ => {
+                self.has_backlog
+                    && counts
+                        .role_changes
+                        .iter()
+                        .filter(|calls| **calls > 0)
+                        .eq([&1])
+            }
+        };
         let counts = self.command_counts.as_ref();
         field(stats, "total_net_repl_input_bytes") == Some("0")
-            && counts
-                .is_some_and(|it| it.last_reset.is_none() && (self.has_backlog || kept_role(it)))
+            && counts.is_some_and(|it| it.last_reset.is_none() && kept_role(it))
     }
 
     /// Returns the text by which a marker names this process and its history.
     pub(crate) fn incarnation(&self) -> String {
         format!("{}:{}", self.run_id, self.replication_id)
+    }
+
+    pub(crate) fn flushes(&self) -> Option<u64> {
+        Some(self.command_counts.as_ref()?.flushes)
     }
 
     pub(crate) fn slaveof_calls(&self) -> u64 {
@@ -318,11 +331,13 @@ pub(crate) fn is_cluster_member(info: &str) -> bool {
     field(info, "cluster_enabled") == Some("1")
 }
 
-/// The parts of `INFO commandstats` that show whether a server was told to change its role.
+/// The parts of `INFO commandstats` that show whether a server was flushed, or told to change its role.
 #[derive(Clone, Debug)]
 struct CommandCounts {
     /// The calls of `REPLICAOF`, `SLAVEOF` and `FAILOVER`.
     role_changes: [u64; 3],
+    /// The calls of `FLUSHDB` and `FLUSHALL`.
+    flushes: u64,
     /// The calls of `INFO`. They grow from one reading to the next, unless the counts are reset.
     info_calls: u64,
     /// The statistics of `CONFIG RESETSTAT`, whose duration usually tells one reset from another.
@@ -341,6 +356,7 @@ impl CommandCounts {
 
         Some(Self {
             role_changes: [calls("replicaof")?, calls("slaveof")?, calls("failover")?],
+            flushes: calls("flushdb")?.saturating_add(calls("flushall")?),
             info_calls: calls("info").filter(|calls| *calls > 0)?,
             last_reset: line("config|resetstat")
                 .or_else(|| line("config"))

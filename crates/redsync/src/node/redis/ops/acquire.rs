@@ -16,6 +16,7 @@ use self::scripted::{
 use self::set::acquire_by_set;
 use super::eval::preload;
 use super::hints::Hints;
+use super::paused::{held_back_for, look_instead};
 use super::permissions::{can_check_in_grant, check_permissions, needs_permission_check};
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::faults::is_denied;
@@ -32,6 +33,35 @@ pub(crate) fn acquire<'a>(
     hints: &'a Hints,
     claim: &'a Claim,
 ) -> Answer<'a, Acquired> {
+    let ledger = route.known_ledger(&claim.name);
+    let may_connect = ledger.is_none() && claim.pause_rule.is_some() && route.single().is_some();
+    if may_connect || held_back_for(route, claim).is_some() {
+        return Box::pin(acquire_unless_paused(route, hints, claim));
+    }
+    check_and_acquire(route, hints, claim, ledger)
+}
+
+async fn acquire_unless_paused(
+    route: &Route,
+    hints: &Hints,
+    claim: &Claim,
+) -> Result<Acquired, NodeFault> {
+    let ledger = route.ledger(&claim.name).await?;
+    if let Some(left) = held_back_for(route, claim)
+        && let Some(holder) = look_instead(route, claim, left).await
+    {
+        return Ok(Acquired::Taken(holder));
+    }
+    check_and_acquire(route, hints, claim, Some(ledger)).await
+}
+
+#[inline]
+fn check_and_acquire<'a>(
+    route: &'a Route,
+    hints: &'a Hints,
+    claim: &'a Claim,
+    ledger: Option<Ledger>,
+) -> Answer<'a, Acquired> {
     let checks = Checks {
         permissions: needs_permission_check(route, &claim.name),
         split_name: keys::is_split(&claim.name),
@@ -41,7 +71,7 @@ pub(crate) fn acquire<'a>(
     if checks.permissions || checks.split_name || route.needs_replicas() {
         return Box::pin(acquire_with_checks(route, hints, claim, checks));
     }
-    acquire_lease(route, hints, claim, route.known_ledger(&claim.name), false)
+    acquire_lease(route, hints, claim, ledger, false)
 }
 
 /// Chooses the request for this lease. With `checks_user`, it also checks the user's permissions. `hints`

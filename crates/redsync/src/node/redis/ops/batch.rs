@@ -22,6 +22,7 @@ use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::{keys, scripts};
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect, FEW_CALLERS, Value};
+use crate::node::watch::PUT_BACK_TIME;
 use crate::protocol::LockName;
 use crate::runtime::cold;
 
@@ -97,6 +98,18 @@ pub(crate) fn is_unsharded(route: &Route, name: &LockName) -> bool {
     }
 
     false
+}
+
+/// As [`is_unsharded`], but waits a moment for a proof that is under way. After a restart, all holders come at
+/// once, and on a new connection.
+pub(crate) async fn await_proof(route: &Route, name: &LockName) -> bool {
+    let is_running = || route.capabilities(name, |it| it.unsharded.probe.get()) == Probe::Running;
+    let mut pause = PUT_BACK_TIME / 512;
+    while !is_unsharded(route, name) && is_running() && pause < PUT_BACK_TIME / 8 {
+        tokio::time::sleep(pause).await;
+        pause *= 2;
+    }
+    is_unsharded(route, name)
 }
 
 /// Starts the proof that the server stores all keys, unless it has been started before.

@@ -1,7 +1,7 @@
 //! Extends leases, by a script. On a busy connection, an extension first tries to join a batch; see
 //! `batch`.
 
-use super::batch::add_to_batch;
+use super::batch::{add_to_batch, await_proof};
 use super::eval::{preload, run_on_primary};
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::client::Reply;
@@ -37,12 +37,15 @@ async fn extend_alone(
         let command = command
             .arg(claim.token.as_str())
             .number(claim.expiry.as_millis())
-            .number((if_free == IfFree::Retake).into())
+            .number(match claim.purpose {
+                Purpose::PutBack(cause) => 2 + u64::from(cause.is_flush()),
+                _ => (if_free == IfFree::Retake).into(),
+            })
             .number(fence)
             .number(retention);
         match claim.purpose {
             Purpose::HoldRetry => command.arg("at least"),
-            Purpose::Work | Purpose::Hold | Purpose::Record => command,
+            _ => command,
         }
     };
 
@@ -123,7 +126,11 @@ async fn extend_in_batch(
     claim: &Claim,
     if_free: IfFree,
 ) -> Result<Option<Extended>, NodeFault> {
-    if if_free == IfFree::Retake || claim.token.is_shared() || claim.purpose != Purpose::Work {
+    let puts_back = matches!(claim.purpose, Purpose::PutBack(_));
+    let is_renewal = if_free == IfFree::Leave && claim.purpose == Purpose::Work;
+    if claim.token.is_shared()
+        || !(is_renewal || puts_back && Box::pin(await_proof(route, &claim.name)).await)
+    {
         return Ok(None);
     }
     // An extension that a batch cannot serve takes another round trip. With the read of the marker, that
@@ -136,7 +143,7 @@ async fn extend_in_batch(
     let batch = add_to_batch(route, &claim.name, Effect::Grants, |keys, arguments| {
         let lock_keys = Keys::new(&claim.name);
         let keys = keys.joined(&lock_keys.lease());
-        let kind = if fence > 0 { "x" } else { "e" };
+        let kind = [["e", "x"], ["b", "p"]][usize::from(puts_back)][usize::from(fence > 0)];
         let arguments = arguments
             .arg(kind)
             .arg(claim.token.as_str())
@@ -151,6 +158,7 @@ async fn extend_in_batch(
 
     let Some(batch) = batch else { return Ok(None) };
     Ok(match batch.await? {
+        Reply::Int(2) => Some(Extended::Retaken),
         Reply::Int(1) => Some(Extended::Extended(None)),
         Reply::Int(counter) if fence > 0 => {
             Some(Extended::Extended(parse_fence(counter.saturating_neg())))

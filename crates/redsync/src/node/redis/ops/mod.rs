@@ -15,6 +15,7 @@ pub(crate) mod hints;
 pub(crate) mod holders;
 pub(crate) mod list;
 pub(crate) mod offer;
+pub(crate) mod paused;
 pub(crate) mod permissions;
 pub(crate) mod queue;
 pub(crate) mod release;

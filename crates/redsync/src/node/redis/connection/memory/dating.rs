@@ -70,10 +70,10 @@ pub(super) async fn date_primary(
     // so it is recorded as a date.
     let primary = info.incarnation();
     let remembered = known_dates::get(&primary);
-    let known = match remembered {
-        Some(NEVER) => return Ok(Promotion::Never),
-        _ if info.was_never_replica(stats) => Some(NEVER),
-        date => date,
+    let known = match (info.was_never_replica(stats), remembered) {
+        (true, Some(NEVER)) => return Ok(Promotion::Never),
+        (true, _) => Some(NEVER),
+        (false, date) => date,
     };
 
     let mut reading = Reading::take(open, info, known, prefix, account).await?;

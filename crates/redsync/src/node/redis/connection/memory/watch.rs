@@ -1,11 +1,12 @@
 //! Keeps the evidence that a plain server may have forgotten leases (protocol §10), as the protocol's
-//! [`ServerRun`].
+//! [`ServerRun`], and tells the clients when it has.
 //!
 //! Only handshakes count, because a proxy's later answers could prolong a pause forever. Each one
 //! shows how old the server is, whether it is the first at a local address, and when it was promoted.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use super::dating::{Promotion, date_primary, has_kept_data};
 use super::local_server::LocalServer;
@@ -16,8 +17,8 @@ use crate::node::redis::config::address::Failover;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::connection::handshake::RawConnection;
 use crate::node::redis::dialect::info::ServerInfo;
-use crate::node::watch::{Presence, Watch};
-use crate::protocol::{PauseMode, PauseRule, ServerRun};
+use crate::node::watch::{Forgetting, Presence, Watch, Watcher};
+use crate::protocol::{PauseMode, PauseRule, ServerRun, Uptime};
 use crate::sync::Mutex;
 
 /// Watches the servers at one address. It does nothing until a client [asks](Self::add) for that.
@@ -40,6 +41,10 @@ struct State {
     known: Option<(Arc<ServerInfo>, Evidence)>,
     /// True while the connection leads to a replica instead.
     is_at_replica: bool,
+    /// The clients that pause, each with its index for this node.
+    watchers: Vec<(Weak<dyn Watcher>, usize)>,
+    /// The server's count of flushes, as far as the clients have heard of them. `None` if they hear of none.
+    flushes: Option<u64>,
 }
 
 /// What one handshake has shown besides INFO.
@@ -51,6 +56,8 @@ pub(crate) struct Evidence {
     promotion: Promotion,
     has_kept_data: bool,
     is_witnessed: bool,
+    /// True if the connection has asked the server to announce each flush.
+    pub(crate) hears_flushes: bool,
 }
 
 impl ServerWatch {
@@ -72,6 +79,13 @@ impl ServerWatch {
         state.unsigned.retain(|client| client.strong_count() > 0);
         state.unsigned.push(Weak::clone(&watch.presence));
         state.show_signs();
+        state.watchers.retain(|(it, _)| it.strong_count() > 0);
+        state.watchers.extend(
+            watch
+                .watcher
+                .clone()
+                .filter(|_| watch.mode != PauseMode::Off),
+        );
         needs_more
     }
 
@@ -123,19 +137,72 @@ impl ServerWatch {
             return;
         }
 
-        match state.known.take() {
+        let flushes = info.flushes().filter(|_| evidence.hears_flushes);
+        let heard_of = std::mem::replace(&mut state.flushes, flushes);
+        let cause = match state.known.take() {
             Some((earlier, known)) if info.continues(&earlier) => {
                 let promotion = known.promotion.or_older(evidence.promotion);
                 evidence = Evidence { promotion, ..known };
+                (heard_of.is_some() && flushes > heard_of).then_some(Forgetting::Flush)
             }
-            None if !info.was_replica() => {}
+            None if !info.was_replica() => None,
             _ => {
                 (evidence.is_first, evidence.unchecked) = (false, None);
                 evidence.is_witnessed = true;
                 evidence.promotion = evidence.promotion.witnessed(info.was_replica());
+                Some(
+                    evidence
+                        .promotion
+                        .date()
+                        .map_or(Forgetting::Restart, |_| Forgetting::Promotion),
+                )
             }
-        }
+        };
         state.known = Some((info, evidence));
+        drop(state);
+        cause.inspect(|cause| self.tell(*cause));
+    }
+
+    /// Records that the server has announced a flush.
+    pub(crate) fn flushed(&self) {
+        if let Some(flushes) = &mut self.state.lock().flushes {
+            *flushes = flushes.saturating_add(1);
+        }
+        self.tell(Forgetting::Flush);
+    }
+
+    fn tell(&self, cause: Forgetting) {
+        for (watcher, node) in self.watchers() {
+            watcher.forgot(node, cause);
+        }
+    }
+
+    /// Returns true if any client would put a lease back.
+    pub(crate) fn is_for_holders(&self) -> bool {
+        !self.state.lock().watchers.is_empty()
+    }
+
+    /// Returns true if one has such a lease now.
+    pub(crate) fn has_holder(&self) -> bool {
+        self.watchers()
+            .any(|(watcher, node)| watcher.has_lease_on(node))
+    }
+
+    /// Returns what is left of the pause, unless the other nodes can grant a lock with this `rule`. A
+    /// replica is exempt, because only a request shows its promotion.
+    #[inline]
+    pub(crate) fn held_back_for(&self, rule: PauseRule) -> Option<Duration> {
+        let left = rule.pause(self.run(), Uptime::Unbroken).left()?;
+        let is_at_replica = self.state.lock().is_at_replica;
+        (!is_at_replica && self.watchers().any(|(it, _)| it.lacks_quorum(rule))).then_some(left)
+    }
+
+    /// The clients are called without the lock, because they ask for the [`run`](Self::run).
+    fn watchers(&self) -> impl Iterator<Item = (Arc<dyn Watcher>, usize)> + use<> {
+        let watchers = self.state.lock().watchers.clone();
+        watchers
+            .into_iter()
+            .filter_map(|(it, node)| Some((it.upgrade()?, node)))
     }
 
     /// Completes the evidence for a job, whose records last longer than any pause.
@@ -153,7 +220,7 @@ impl ServerWatch {
         state.mode.filter(|mode| *mode != PauseMode::Off)?;
         if state.is_at_replica {
             // A replica grants nothing, so a grant means that it was promoted a moment ago.
-            let since_promotion = Some(Default::default());
+            let since_promotion = Some(Duration::ZERO);
             return Some(ServerRun {
                 since_promotion,
                 ..ServerRun::default()

@@ -10,6 +10,7 @@ use tokio::runtime;
 
 use super::Shared;
 use super::connections::{Reason, State};
+use super::redial::redial_for_holders;
 use super::upgrade::upgrade_when_needed;
 use crate::clock::node::{CoarseInstant, TimerInstant};
 use crate::events;
@@ -167,6 +168,10 @@ impl Shared {
             if let Some((shared, connection)) = end.upgrade().filter(|_| must_go) {
                 shared.replace(&connection, None);
             }
+
+            let shared = Weak::clone(&end.shared);
+            drop(end);
+            redial_for_holders(shared).await;
         });
     }
 

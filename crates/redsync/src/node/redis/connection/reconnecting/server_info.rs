@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::{ReconnectingConnection, Shared};
 use crate::clock::node::{CoarseInstant, TimerInstant};
@@ -17,7 +18,7 @@ use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::redis::dialect::replies;
 use crate::node::watch::Watch;
 use crate::node::{NodeFault, Uptime};
-use crate::protocol::ServerRun;
+use crate::protocol::{PauseRule, ServerRun};
 use crate::runtime::cold::Cold;
 
 impl ReconnectingConnection {
@@ -92,6 +93,12 @@ impl ReconnectingConnection {
     #[inline]
     pub(crate) fn server_run(&self) -> Option<ServerRun> {
         self.shared.dialler.watch.run()
+    }
+
+    /// Returns what is left of the server's pause, if that keeps a lock with this `rule` from being granted.
+    #[inline]
+    pub(crate) fn held_back_for(&self, rule: PauseRule) -> Option<Duration> {
+        self.shared.dialler.watch.held_back_for(rule)
     }
 
     /// Reads INFO again, because a server that was a replica when `connection` opened has been promoted.

@@ -1,11 +1,12 @@
 -- Serves the requests of many callers in one call. It handles only the usual case of each kind. Any
 -- other request changes nothing, and its caller repeats it individually.
 --
--- KEYS   for each request: the lease, and for f and x the fence counter, for r the queue
+-- KEYS   for each request: the lease, and for f, x and p the fence counter, for r the queue
 -- ARGV   for each request: its kind, the token, and for
 --        f  acquire a fence:  expiry, the proposed fence, its retention; times in milliseconds
 --        e  extend:           expiry
 --        x  extend a fence:   expiry, the fence, retention
+--        b, p                 as e and x, but a free name is put back, which answers 2
 --        r  release:          nothing more
 -- Reply  for each request: nil: repeat it individually; {holder's token, milliseconds left or -1}:
 --        another token has the lease; a number: done. For f the number is the fence counter, for x
@@ -27,6 +28,11 @@ local function taken(lease, token)
   return type(holder) == 'string' and holder ~= token and {string.sub(holder, 1, 512), call('PTTL', lease)}
 end
 
+local function is_set(key, value, expiry, ...)
+  local set = call('SET', key, value, 'PX', expiry, ...)
+  return set and set.ok ~= nil
+end
+
 while ARGV[at] do
   local kind, token, lease, key = ARGV[at], ARGV[at + 1], KEYS[at_key], KEYS[at_key + 1]
   local reply = false
@@ -36,18 +42,21 @@ while ARGV[at] do
     if call('GET', lease) == token and call('ZCARD', key) == 0 and call('DEL', lease) == 1 then
       reply = 1
     end
-  elseif kind == 'e' then
-    reply = call('GET', lease) == token and call('PEXPIRE', lease, ARGV[at + 2]) == 1 and 1 or false
+  elseif kind == 'e' or kind == 'b' then
+    reply = call('GET', lease) == token and call('PEXPIRE', lease, ARGV[at + 2]) == 1 and 1
+      or kind == 'b' and is_set(lease, token, ARGV[at + 2], 'NX') and 2
     at, at_key = at + 3, at_key + 1
   else
     local expiry, proposal, retention = ARGV[at + 2], ARGV[at + 3], ARGV[at + 4]
     at, at_key = at + 5, at_key + 2
 
-    if kind == 'x' then
+    if kind ~= 'f' then
       local counter = counter_at(key)
       if is_fence(counter) and counter >= tonumber(proposal) and call('GET', lease) == token
         and call('PEXPIRE', key, retention) == 1 and call('PEXPIRE', lease, expiry) == 1 then
         reply = -counter
+      elseif kind == 'p' and counter and counter < tonumber(proposal) and is_set(lease, token, expiry, 'NX') then
+        reply = is_set(key, proposal, retention) and 2
       end
     else
       if not now then

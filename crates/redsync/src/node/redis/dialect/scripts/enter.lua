@@ -4,7 +4,8 @@
 --
 -- KEYS     as in lib/queue.lua
 -- ARGV[1]  the waiters' contact; see lib/queue.lua
--- ARGV[2]  '1': a token that has the lease yields it; '0': it keeps the lease
+-- ARGV[2]  '1': a token that has the lease yields it; '0': it keeps the lease; '2': the same, but
+--          nobody is granted one, and the holder of a free name is ''
 -- ARGV[3…] six for each token: token, expiry in milliseconds, ticket, round, proposed fence or 0,
 --          retention of the fence counter in milliseconds
 -- Reply    {holder's token, milliseconds left or -1, microseconds of this server's clock, and one
@@ -106,7 +107,9 @@ for i = 3, #ARGV, 6 do
   end
 end
 
-if not holder or is_read or (yields and callers[holder]) then
+if ARGV[2] == '2' then
+  holder = holder or ''
+elseif not holder or is_read or (yields and callers[holder]) then
   holder = hand_over(callers, now, is_read, has_value)
   if holder == true then
     if redis.call('GET', LEASE) ~= READERS or not is_read and last_end() <= now then

@@ -5,7 +5,8 @@
 --          Or the four keys of lib/queue.lua: the script then also wakes the first waiters.
 -- ARGV[1]  token
 -- ARGV[2]  expiry, milliseconds
--- ARGV[3]  '1': if the name is free, grant it to this token; '0': leave it free
+-- ARGV[3]  '1': if the name is free, grant it to this token; '0': leave it free; '2', '3': put the
+--          lease back after a restart or a promotion, after a flush
 -- ARGV[4]  the fence, or 0; if this token has the lease afterwards, a lower counter is raised to it
 -- ARGV[5]  retention of the fence counter, milliseconds
 -- ARGV[6]  present: keep a later end
@@ -16,7 +17,7 @@
 
 --#include lib/expiry.lua: set_expiring
 --#include lib/fence.lua
---#include lib/raise.lua: raised
+--#include lib/raise.lua: may_retake, raised
 
 local holder = redis.call('GET', KEYS[1])
 if holder == ARGV[1] and (not ARGV[6] or redis.call('PTTL', KEYS[1]) < tonumber(ARGV[2])) then
@@ -35,7 +36,7 @@ if holder then
   return {string.sub(holder, 1, 512), redis.call('PTTL', KEYS[1])}
 end
 
-if ARGV[3] == '1' then
+if may_retake(ARGV[3], KEYS[3] or KEYS[2], ARGV[4]) then
   -- A full server refuses SET only as a script's first write, so a harmless one precedes it.
   redis.call('PEXPIRE', KEYS[1], ARGV[2])
   set_expiring(KEYS[1], ARGV[1], ARGV[2])

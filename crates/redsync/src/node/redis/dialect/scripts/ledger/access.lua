@@ -7,6 +7,7 @@
 --          key denied, command denied: the user lacks that; read only: the user lacks a command that writes;
 --          refused: the server refuses a command; unreachable: the script may not touch the key;
 --          used: it has live members; expired: it has only expired ones; empty: it has none
+--          Then 0 if the user is known to lack CLIENT TRACKING, which the greeting needs to know too.
 -- Called by Ledger::choose.
 
 local function access(key)
@@ -33,4 +34,5 @@ local function access(key)
   return time[1] and 'unreachable' or 'refused'
 end
 
-return {access(ARGV[1]), access(ARGV[2])}
+local is_known, may_track = pcall(redis.acl_check_cmd or error, 'client', 'tracking', 'on')
+return {access(ARGV[1]), access(ARGV[2]), is_known and not may_track and 0 or 1}

@@ -28,7 +28,8 @@ while ARGV[word] do
     words, places = 2, 2
     answer = release_unwanted(name, other_key, claimant) and 1
   else
-    words, places = request == 'e' and 3 or 5, request == 'e' and 1 or 2
+    local has_fence = request ~= 'e' and request ~= 'b'
+    words, places = has_fence and 5 or 3, has_fence and 2 or 1
     local lock = {lease = name, fence = places == 2 and other_key}
     answer = with_ledger({lock}, {claimant}, function()
       return serve({name, other_key}, {unpack(ARGV, word, word + words - 1)})[1]

@@ -1,0 +1,245 @@
+//! Puts a guard's lease back on a server that has forgotten it (protocol §10).
+//!
+//! 1. The node reports a restart, a promotion or a flush. That becomes a [`Notice`].
+//! 2. Each guard that the notice concerns is renewed at once.
+//! 3. While the notice is open, an extension on that node is a retake, as in [`repair`](super::repair).
+//!    The node's first reply closes it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use crate::engine::Engine;
+use crate::engine::holding::extend::ExtensionRequest;
+use crate::engine::lock_order::Ordered;
+use crate::engine::state::{Inner, TokenState};
+use crate::events;
+use crate::node::watch::{Forgetting, PUT_BACK_TIME, Watcher};
+use crate::node::{Claim, Extended, IfFree, Node, NodeFault, Purpose, Uptime};
+use crate::protocol::{Expiry, Instant, PauseMode, PauseRule};
+use crate::runtime::cold;
+
+/// What a client's nodes have reported.
+#[derive(Debug, Default)]
+pub(crate) struct Notices {
+    /// The number of the latest notice.
+    count: AtomicU32,
+    /// For each node, the latest flush and the latest other notice.
+    latest: Ordered<Vec<Notice>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Notice {
+    node: usize,
+    cause: Forgetting,
+    number: u32,
+    at: Instant,
+    /// When the waiters last began to hold back, and the number of the notice that caused it.
+    hold: (Instant, u32),
+}
+
+impl Notices {
+    #[inline]
+    pub(crate) fn count(&self) -> u32 {
+        self.count.load(Ordering::SeqCst)
+    }
+
+    /// Returns true if the waiters begin to hold back. They do so at most half of the time, because flushes in
+    /// a loop would otherwise keep them from a free lock forever.
+    fn add(&self, node: usize, cause: Forgetting, at: Instant) -> bool {
+        let mut latest = self.latest.lock();
+        let is_replaced =
+            |it: &mut Notice| it.node == node && it.cause.is_flush() == cause.is_flush();
+        let earlier = latest.extract_if(.., is_replaced).next();
+        let recent_hold = earlier
+            .map(|it| it.hold)
+            .filter(|(since, _)| at < *since + PUT_BACK_TIME * 2);
+
+        let number = self.count.fetch_add(1, Ordering::SeqCst).wrapping_add(1);
+        let hold = recent_hold.unwrap_or((at, number));
+        latest.push(Notice {
+            node,
+            cause,
+            number,
+            at,
+            hold,
+        });
+        cause.is_flush() && recent_hold.is_none()
+    }
+
+    fn of(&self, node: usize) -> Vec<Notice> {
+        let latest = self.latest.lock();
+        latest
+            .iter()
+            .filter(|it| it.node == node)
+            .copied()
+            .collect()
+    }
+}
+
+impl Watcher for Engine {
+    fn forgot(self: Arc<Self>, node: usize, cause: Forgetting) {
+        let holds_waiters_back = self.notices.add(node, cause, self.clock.now());
+        // In a task, because the node may have locked its connections.
+        cold::spawn(async move {
+            for guard in self.renewer.all_guards() {
+                guard.put_back_soon(Duration::ZERO);
+            }
+            // A flush has removed their queue entries too.
+            if let Some(listeners) = self.listeners.get().filter(|_| holds_waiters_back) {
+                listeners[node].interrupted();
+            }
+        });
+    }
+
+    fn has_lease_on(&self, node: usize) -> bool {
+        let now = self.clock.now();
+        self.renewer.any(|guard| {
+            guard.may_put_back()
+                && guard
+                    .lock()
+                    .leases
+                    .end_on(node)
+                    .is_some_and(|end| now < end)
+        })
+    }
+
+    fn lacks_quorum(&self, rule: PauseRule) -> bool {
+        let cannot_grant = |node: &&Arc<dyn Node>| {
+            let pause = rule.pause(node.server_run(), Uptime::Unbroken);
+            pause.left().is_some() || node.connecting(None).is_some()
+        };
+        self.nodes.iter().filter(cannot_grant).count() > self.quorum.tolerated()
+    }
+}
+
+impl TokenState {
+    fn may_put_back(&self) -> bool {
+        self.config.settings.pause_rule.mode() != PauseMode::Off
+    }
+
+    /// Returns true if any node has reported anything since the token was drawn.
+    #[inline]
+    pub(super) fn has_notices(&self) -> bool {
+        self.engine.notices.count() != self.notices_before
+    }
+
+    /// Returns the cause of the notice that is open for this guard on `node`, if one is.
+    ///
+    /// SAFETY RULE (protocol §10): a guard that does not renew ignores a flush. That may be one of another
+    /// database, and would undo a forced unlock for all the time that is left.
+    fn open_notice(&self, node: usize) -> Option<Forgetting> {
+        if !self.has_notices() || !self.may_put_back() {
+            return None;
+        }
+        let answered = {
+            let inner = self.lock();
+            inner
+                .deadline
+                .filter(|_| inner.leases.is_granted_on(node))?;
+            inner.renewal.answered_notices.get(node).copied()
+        };
+        let answered = answered.unwrap_or_default().max(self.notices_before);
+
+        let (now, rule) = (self.engine.clock.now(), self.config.settings.pause_rule);
+        let is_open = |notice: &Notice| match notice.cause {
+            _ if notice.number <= answered => false,
+            Forgetting::Flush => self.config.options().renew && now < notice.at + PUT_BACK_TIME,
+            _ if now < notice.at + PUT_BACK_TIME => true,
+            _ => self.pause_of(node, rule, Uptime::Unbroken).left().is_some(),
+        };
+        let open = self.engine.notices.of(node).into_iter().filter(is_open);
+        open.map(|notice| notice.cause).min()
+    }
+
+    pub(super) fn has_open_notice(&self) -> bool {
+        self.has_notices()
+            && self
+                .engine
+                .all_nodes()
+                .any(|node| self.open_notice(node).is_some())
+    }
+
+    /// Renews the guard after `delay`, if a notice is open.
+    pub(super) fn put_back_soon(self: &Arc<Self>, delay: Duration) {
+        if self.has_open_notice() {
+            let at = self.engine.clock.now() + delay;
+            self.lock().renewal.insist_by(at);
+            self.engine.renewer.reschedule(self);
+        }
+    }
+
+    /// Returns the expiry that leaves the guard's validity where it is. The drift allowance is added, because
+    /// the reply takes it off again.
+    pub(super) fn expiry_to_put_back(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
+        let left = inner.leases.valid_until()?.saturating_since(now);
+        let with_drift = |expiry: Expiry| {
+            let drift = self.config.with_expiry(expiry).ok()?.timing.drift;
+            Expiry::new(left + drift.as_duration()).ok()
+        };
+        with_drift(with_drift(Expiry::new(left).ok()?)?)
+    }
+
+    /// Sends `extension` to node `index`. Puts the lease back if that has forgotten it, which the client
+    /// may only learn with the reply.
+    pub(super) async fn extend_or_put_back(
+        self: &Arc<Self>,
+        (index, node): (usize, &dyn Node),
+        extension: &ExtensionRequest,
+        claim: &Claim,
+    ) -> Result<Extended, NodeFault> {
+        let is_forgotten =
+            || extension.if_free == IfFree::Leave && self.open_notice(index).is_some();
+        if !is_forgotten() {
+            match node.extend(claim, extension.if_free).await {
+                Ok(Extended::NotHeld) if is_forgotten() => {}
+                extended => return extended,
+            }
+        }
+        // Boxed, to keep the future small.
+        Box::pin(self.put_back((index, node), extension, claim)).await
+    }
+
+    async fn put_back(
+        self: &Arc<Self>,
+        (index, node): (usize, &dyn Node),
+        extension: &ExtensionRequest,
+        claim: &Claim,
+    ) -> Result<Extended, NodeFault> {
+        let (known, now) = (self.engine.notices.count(), self.engine.clock.now());
+        let cause = self.open_notice(index);
+        let Some(cause) =
+            cause.filter(|_| self.lock().leases.put_back(index, extension.number, now))
+        else {
+            return node.extend(claim, IfFree::Leave).await;
+        };
+
+        let claim = Claim {
+            purpose: Purpose::PutBack(cause),
+            ..claim.clone()
+        };
+        let extended = node.extend(&claim, IfFree::Retake).await?;
+        if matches!(extended, Extended::Retaken) {
+            events::put_back(&claim.name, node, cause.as_str());
+        }
+
+        let answered = &mut self.lock().renewal.answered_notices;
+        answered.resize(self.engine.nodes.len(), 0);
+        answered[index] = answered[index].max(known);
+        Ok(extended)
+    }
+
+    /// Returns true if this waiter must ask node `index` for no grant, because it was waiting when that was
+    /// flushed a moment ago. It could otherwise beat the holder.
+    pub(in crate::engine) fn holds_back_after_flush(&self, index: usize) -> bool {
+        let is_held_back = |notice: Notice| {
+            let (since, number) = notice.hold;
+            notice.cause.is_flush()
+                && number > self.notices_before
+                && self.engine.clock.now() < since + PUT_BACK_TIME
+        };
+        self.has_notices()
+            && self.may_put_back()
+            && self.engine.notices.of(index).into_iter().any(is_held_back)
+    }
+}
