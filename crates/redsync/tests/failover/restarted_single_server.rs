@@ -123,7 +123,7 @@ async fn a_waiter_gets_the_lock_one_expiry_after_the_restart() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_without_the_restart_guard_trusts_the_restarted_server() {
     let server = RedisServer::start();
-    let _holder = mutex(&server, LONG).await.held().await;
+    let _holder = mutex(&server, LONG).await.restart_guard(false).held().await;
     let waiter = queue(&server, mutex(&server, LONG).await.restart_guard(false));
 
     server.restart();
