@@ -249,7 +249,7 @@ fn what_says_too_late_that_nothing_was_there_does_not_keep_a_lease_from_being_gi
 #[test]
 fn a_release_is_repeated_while_a_put_back_may_follow_it() {
     let (mut leases, _) = acquired(1, &[0], 8000);
-    let (number, _) = leases.extend(IfFree::Leave, term(8000), at(1));
+    let (number, _) = leases.extend(crate::IfFree::Leave, term(8000), at(1));
     assert!(leases.put_back(0, number, at(1)));
 
     leases.release(false, at(2));
@@ -262,7 +262,7 @@ fn a_release_is_repeated_while_a_put_back_may_follow_it() {
 fn only_a_holder_puts_its_lease_back() {
     for is_released in [false, true] {
         let (mut leases, _) = acquired(1, &[0], 8000);
-        let (number, _) = leases.extend(IfFree::Leave, term(8000), at(1));
+        let (number, _) = leases.extend(crate::IfFree::Leave, term(8000), at(1));
         if is_released {
             leases.release(false, at(2));
         }
