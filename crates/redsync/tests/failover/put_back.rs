@@ -130,6 +130,39 @@ async fn a_holder_that_has_missed_a_turn_is_told() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reader_whose_renewal_comes_after_another_reader_is_back_keeps_its_lock() {
+    let server = RedisServer::start();
+    let way = Proxy::before(&server);
+    let reader = |url| still_client([url]).mutex("name").shared();
+    let late = reader(way.url()).held().await;
+    let _early = reader(server.url()).held().await;
+    late.extend().await.unwrap();
+
+    way.hold();
+    let mut renewal = std::pin::pin!(late.extend());
+    assert!(futures_util::FutureExt::now_or_never(&mut renewal).is_none());
+    server.command(&["FLUSHALL"]);
+    wait_until("the other reader is back", DEADLINE, || {
+        server.get("name").is_some()
+    });
+    way.pass();
+
+    renewal.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_reader_shares_the_fence_of_one_that_was_put_back() {
+    let server = RedisServer::start();
+    let reader = still_client([server.url()]).mutex("name").shared().fenced();
+    let first = reader.held().await;
+
+    server.command(&["FLUSHALL"]);
+    wait_until("it is back", DEADLINE, || server.get("name").is_some());
+
+    assert_eq!(reader.held().await.fence(), first.fence());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_flush_of_another_database_does_not_undo_a_forced_unlock() {
     let server = RedisServer::start();
     let guard = still_client([format!("{}/1", server.url())])

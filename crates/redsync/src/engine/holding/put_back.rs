@@ -188,11 +188,15 @@ impl TokenState {
         extension: &ExtensionRequest,
         claim: &Claim,
     ) -> Result<Extended, NodeFault> {
-        let is_forgotten =
-            || extension.if_free == IfFree::Leave && self.open_notice(index).is_some();
-        if !is_forgotten() {
-            match node.extend(claim, extension.if_free).await {
-                Ok(Extended::NotHeld) if is_forgotten() => {}
+        if extension.if_free != IfFree::Leave {
+            return node.extend(claim, extension.if_free).await;
+        }
+        let known = self.engine.notices.count();
+        if self.open_notice(index).is_none() {
+            match node.extend(claim, IfFree::Leave).await {
+                // The reply is outdated. Other readers, or this guard's renewal, may be back by now.
+                Ok(Extended::NotHeld | Extended::HeldByAnother(_))
+                    if self.engine.notices.count() != known => {}
                 extended => return extended,
             }
         }
