@@ -20,7 +20,7 @@ macro_rules! exceptions {
 }
 
 exceptions! {
-    KEYS_DISAPPEAR_UNNOTICED: "docs/reference/limits.md", "Keys can disappear unnoticed.";
+    KEYS_DISAPPEAR_UNNOTICED: "docs/reference/limits.md", "A key can be deleted.";
     LONG_LEASES_OUTLAST_THE_RESTART_GUARD: "crates/redsync/src/lock/guard.rs",
         "does not cover a longer lease on a node that restarts";
     OLDER_REQUESTS_ARRIVE_LATE: "crates/redsync/src/lock/guard.rs",

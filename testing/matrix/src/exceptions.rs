@@ -47,7 +47,7 @@ exceptions! {
         "the locks that it has so far lapse within two expiries",
         |case| case.event == Event::PolledLate && case.takes_several_leases();
     LOCKS_PAUSE_AFTER_A_RESTART: "docs/how-it-works.md",
-        "until every forgotten lock must have expired",
+        "grants no new lock until the others have expired",
         Case::loses_all_data;
     RESTARTS_LEAVE_JOBS_IN_DOUBT: "docs/reference/scheduled-jobs.md",
         "redsync then cannot tell whether the job has run",

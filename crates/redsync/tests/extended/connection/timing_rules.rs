@@ -264,7 +264,10 @@ fn a_waiter_trusts_a_promoted_server_after_one_expiry() {
 
             let promoted = Instant::now();
             let _guard = timeout(secs(150), waiter).await.unwrap().unwrap().unwrap();
-            assert!(promoted.elapsed() >= secs(60), "{query}");
+            let waited = promoted.elapsed();
+            // With `failover=off`, the pause counts from the server's start, which was a moment earlier.
+            let least = secs(if query.is_empty() { 60 } else { 59 });
+            assert!(waited >= least, "{query} {is_read_only}: {waited:?}");
         });
     }
 }

@@ -103,7 +103,7 @@ struct Holders {
 }
 
 impl Holders {
-    /// The first holder works until it is cancelled, and the second leaves at once.
+    /// The first holder works beyond the pause, and the second leaves at once.
     async fn work(&self) {
         struct Leave<'a>(&'a AtomicUsize);
         impl Drop for Leave<'_> {
@@ -116,7 +116,7 @@ impl Holders {
         self.most
             .fetch_max(self.now.fetch_add(1, SeqCst) + 1, SeqCst);
         if self.entered.fetch_add(1, SeqCst) == 0 {
-            std::future::pending::<()>().await;
+            sleep(EXPIRY * 2).await;
         }
     }
 }

@@ -177,6 +177,11 @@ async fn rolling_restart() -> RollingRestartResult {
         server.kill();
         server.restart();
         wait_until_repaired(server, &guard).await;
+        let tries = || rival.tries.load(Ordering::SeqCst);
+        let before = tries();
+        wait_until("the rival has tried", DEADLINE, || {
+            tries() > before + 7 || rival.has_lock.load(Ordering::SeqCst)
+        });
     }
 
     let (is_valid, has_lock) = (guard.is_valid(), rival.has_lock.load(Ordering::SeqCst));

@@ -136,6 +136,7 @@ const PARTS: usize = 4;
 const FEWEST_TURNS: u32 = 10;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Valkey 9: scripts/test-other-servers"]
 async fn each_kind_of_lock_is_put_back_on_valkey() {
     crate::support::put_back::each_kind_is_put_back(redsync_testkit::valkey).await;
 }
