@@ -197,7 +197,7 @@ async fn a_lock_is_put_back_only_once_for_each_flush_and_not_without_the_guard()
     assert!(guard.extend().await.is_err() && unguarded.extend().await.is_err());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test]
 async fn a_waiter_takes_its_place_again_after_a_flush_but_not_the_lock() {
     let server = RedisServer::start();
     let claim = Claim::new(
@@ -211,11 +211,23 @@ async fn a_waiter_takes_its_place_again_after_a_flush_but_not_the_lock() {
     let waiter = redsync.mutex("name");
     let waiting = tokio::spawn(async move { waiter.lock().await });
     let is_queued = || server.keys().iter().any(|key| key.ends_with(":line"));
-    wait_until("it waits", DEADLINE, is_queued);
+    // A request that is on its way at the flush would get the lock. On one thread and one connection, the
+    // waiter has none if three round trips in a row see no other script.
+    let scripts = || server.command_count("evalsha") + server.command_count("eval");
+    let until_it_waits = async || loop {
+        let before = scripts();
+        for _ in 0..3 {
+            redsync.inspect("name").await.unwrap();
+        }
+        if is_queued() && scripts() == before + 3 {
+            break;
+        }
+    };
+    soon(until_it_waits()).await;
 
     server.command(&["FLUSHALL"]);
 
-    wait_until("it waits again", DEADLINE, is_queued);
+    soon(until_it_waits()).await;
     assert_eq!(server.get("name"), None);
     assert_free(&redsync.mutex("new")).await;
     slow_holder.extend(&claim, IfFree::Retake).await.unwrap();
