@@ -33,6 +33,7 @@ mod failover {
     mod jobs;
     mod put_back;
     mod replicas;
+    mod replicated_records;
     mod restarted_nodes;
     mod restarted_single_server;
     mod shared_marker_read;

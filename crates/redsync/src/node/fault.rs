@@ -409,6 +409,9 @@ impl Error for NodeFault {
     }
 }
 
+/// The code of the fault for a record that some replica lacks.
+pub(crate) const UNREPLICATED: &str = "UNREPLICATED";
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -313,6 +313,19 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
         self.inner()?.server_run()
     }
 
+    /// Returns a future that succeeds once the connected replicas have the lease `name`, which the node has
+    /// just granted. It may fail after a short wait, and the client then calls again. `None` if the node
+    /// knows of no replicas, which is the default.
+    fn replicate<'a>(&'a self, name: &'a LockName) -> Option<Answer<'a, ()>> {
+        self.inner()?.replicate(name)
+    }
+
+    /// Asks whether the server has started from an append-only file that had data.
+    #[doc(hidden)]
+    fn has_kept_data(&self) -> Option<Answer<'_, bool>> {
+        self.inner()?.has_kept_data()
+    }
+
     /// Returns the cell in which this node's first client records whether both follow tokio's
     /// paused time. Only a [`MemoryNode`] has one.
     #[doc(hidden)]

@@ -185,6 +185,15 @@ impl Node for Prefixed {
         Box::pin(async move { self.node.uptime(&self.key(name)?).await })
     }
 
+    fn replicate<'a>(&'a self, name: &'a LockName) -> Option<Answer<'a, ()>> {
+        Some(Box::pin(async move {
+            match self.node.replicate(&self.key(name)?) {
+                Some(replicating) => replicating.await,
+                None => Ok(()),
+            }
+        }))
+    }
+
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {
         self.node.health_warnings()
     }

@@ -29,7 +29,9 @@ use std::time::Duration;
 
 use self::config::address;
 use self::config::credentials::CredentialsFn;
+use self::connection::memory::replicas::replicate_record;
 use self::dialect::client::Client;
+use self::dialect::{info, replies};
 use self::doctor::examine::{Examination, examine};
 use self::ops::acquire::acquire;
 use self::ops::extend::extend_lease;
@@ -266,6 +268,26 @@ impl Node for RedisNode {
 
     fn server_run(&self) -> Option<ServerRun> {
         self.route.server_run()
+    }
+
+    fn replicate<'a>(&'a self, name: &'a LockName) -> Option<Answer<'a, ()>> {
+        // `WAIT` would block a program's own connection. With `?replicas=N`, each grant has waited already.
+        if self.route.is_own_client() || self.route.needs_replicas() {
+            return None;
+        }
+        Some(Box::pin(async move {
+            match self.route.server(name).await? {
+                Some(server) => replicate_record(&server, name).await,
+                None => Ok(()),
+            }
+        }))
+    }
+
+    fn has_kept_data(&self) -> Option<Answer<'_, bool>> {
+        let asking = self.route.single()?.execute(info::persistence());
+        Some(Box::pin(async {
+            Ok(info::has_kept_data(&replies::text(asking.await)?))
+        }))
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {

@@ -1,21 +1,19 @@
-//! Reads and writes the records of a job's runs on all nodes (protocol §12).
+//! Reads the records of a job's runs on all nodes (protocol §12).
 //!
 //! Each node's records yield a vote, and `JobVote` decides from the votes whether the job is due.
-//! `period_records` and `schedule_records` implement the two kinds of record.
+//! `period_records` and `schedule_records` implement the two kinds of record, and `recording` writes them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Once, period_records, schedule_records};
+use super::Once;
 use crate::engine::Engine;
 use crate::engine::patience::Patience;
 use crate::engine::settings::AttemptConfig;
 use crate::error::{Error, NodeError, Operation};
-use crate::events::{self, RequestKind};
-use crate::node::{Holder, Look, NodeFault, Uptime};
-use crate::protocol::{
-    Expiry, Instant, InvalidOption, LockName, Period, RequestTimeout, ScheduledTime,
-};
+use crate::events;
+use crate::node::{Holder, Look, NodeFault};
+use crate::protocol::{Instant, InvalidOption, LockName, Period, RequestTimeout, ScheduledTime};
 use crate::wait::TryLimit;
 
 /// What decides whether a call is due.
@@ -244,76 +242,6 @@ impl RunRecords {
             error,
             wait: doubt,
             early_by: None,
-        }
-    }
-
-    /// Writes the record of a run that started at `began` to a majority of nodes. Retries for one
-    /// expiry.
-    pub(super) async fn write(&self, began: Instant) -> Result<(), Error> {
-        self.write_with_retries(began).await.map_err(|mut error| {
-            if let Error::NoQuorum {
-                is_about_record, ..
-            } = &mut error
-            {
-                *is_about_record = true;
-            }
-            error
-        })
-    }
-
-    async fn write_with_retries(&self, began: Instant) -> Result<(), Error> {
-        let (engine, rule, at_most_once) = (&self.engine, self.rule, self.at_most_once);
-        let end = engine.enter_runtime()? + self.expiry();
-        let mut claim = self.config.claim.clone().for_record();
-
-        if let Rule::Time(time) = rule {
-            let now = engine.clock.wall_micros();
-            claim.token = schedule_records::record_token(time, &claim.token, now)?;
-        }
-
-        loop {
-            let ago = self.engine.clock.now().saturating_since(began);
-            if let Rule::Period(period) = rule {
-                claim.expiry = Expiry::new(period.mark_expiry(ago))?;
-            }
-
-            let answers = engine.ask_all(RequestKind::Acquire, self.timeout(), |node| {
-                let (job, claim) = (self.job.clone(), claim.clone());
-                async move {
-                    let node = &*node;
-                    match rule {
-                        Rule::Period(period) => {
-                            period_records::write_record(node, &job, period, claim, ago).await
-                        }
-                        Rule::Time(time) => {
-                            schedule_records::write_record(node, &job, time, claim, at_most_once)
-                                .await
-                        }
-                    }
-                }
-            });
-
-            let shared = Arc::clone(engine);
-            // SAFETY RULE (protocol §12): a write does not count during a failover, while another
-            // server may answer for the node without the record.
-            let on_reply = move |index: usize, result| {
-                let wait = match result? {
-                    Uptime::Unbroken | Uptime::AtLeast(_) => return Ok(()),
-                    Uptime::Contested(left) => Some(left),
-                    Uptime::Unknown => None,
-                };
-                Err(NodeError::withheld(shared.node_name(index), wait))
-            };
-
-            let Err(error) = engine
-                .await_majority(&self.job, answers.with_patience(self.patience()), on_reply)
-                .await
-            else {
-                return Ok(());
-            };
-            // After a shutdown, the caller still needs to know why the record is missing.
-            let pause = self.engine.pause_before_retry(error.clone(), end);
-            pause.await.map_err(|_| error)?;
         }
     }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::run_records::{
     Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, node_clock, or_name_fault,
 };
-use crate::engine::broadcast::uptime_if;
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
 use crate::node::{
@@ -260,14 +259,14 @@ pub(super) fn record_token(
 }
 
 /// Writes the record of `time` to one node. A node that has recorded this time or a later one keeps
-/// its records.
+/// its records. Returns the name of the latest.
 pub(super) async fn write_record(
     node: &dyn Node,
     job: &LockName,
     time: ScheduledTime,
     mut claim: Claim,
     at_most_once: bool,
-) -> Result<Uptime, NodeFault> {
+) -> Result<LockName, NodeFault> {
     // Retry if another caller's late write takes the name first.
     for _ in 0..3 {
         let NodeRecords {
@@ -282,7 +281,7 @@ pub(super) async fn write_record(
 
         let Some(place) = time.place_among(runs) else {
             let latest = ScheduledTime::latest(runs).map_or(0, |(index, _)| index);
-            return uptime_if(node.may_fail_over(), node, &names[latest]).await;
+            return Ok(names[latest].clone());
         };
 
         if let (Some(older), Some(_)) = (&holders[place], runs[place]) {
@@ -297,7 +296,7 @@ pub(super) async fn write_record(
         claim.name = names[place].clone();
         claim.expiry = or_name_fault(Expiry::new(time.record_expiry(clock)))?;
         if let Acquired::Granted(_) = node.acquire(&claim).await? {
-            return uptime_if(node.may_fail_over(), node, &claim.name).await;
+            return Ok(claim.name);
         }
     }
 

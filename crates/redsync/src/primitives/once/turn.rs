@@ -71,6 +71,8 @@ impl Turn {
 
     /// Releases the lock after work that has failed.
     pub(super) async fn fail(self, reason: &str) -> Result<(), Error> {
+        // The lock is released in any case.
+        _ = self.record.put_back().await;
         let Some(log) = &self.record.log else {
             return self.guard.unlock().await;
         };
@@ -166,6 +168,8 @@ pub(crate) struct PendingRecord {
     /// With `at_most_once`: until when the record that was written before the work keeps the job
     /// from being due.
     pub(super) recorded_until: Option<Instant>,
+    /// How often the nodes had reported a loss of data before that.
+    pub(super) notices_before: u32,
     pub(super) log: Option<AttemptLog>,
 }
 
@@ -205,9 +209,19 @@ impl PendingRecord {
     /// being due.
     pub(crate) async fn write(&self) -> Result<(), Error> {
         match self.recorded_until {
-            Some(end) if self.records.engine.clock.now() < end => Ok(()),
+            Some(end) if self.records.engine.clock.now() < end => self.put_back().await,
             _ => self.records.write(self.began).await,
         }
+    }
+
+    /// Writes the record from before the work again, if a node has lost data since. The lock has outlasted
+    /// that, and a caller that waits for it would repeat the job.
+    async fn put_back(&self) -> Result<(), Error> {
+        let has_news = self.records.engine.notices.count() != self.notices_before;
+        if self.recorded_until.is_some() && has_news {
+            self.records.write(self.began).await?;
+        }
+        Ok(())
     }
 }
 

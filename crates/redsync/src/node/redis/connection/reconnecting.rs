@@ -13,8 +13,8 @@ mod server_info;
 mod upgrade;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::runtime::{self, Handle};
@@ -50,8 +50,8 @@ use crate::{events, random};
 
 pub(crate) struct ReconnectingConnection {
     pub(crate) shared: Arc<Shared>,
-    /// Present if leases count only once replicas have them.
-    pub(crate) replicas: Option<Box<Replicas>>,
+    /// Created when something first waits for the server's replicas.
+    replicas: OnceLock<Box<Replicas>>,
 }
 
 pub(crate) struct Shared {
@@ -125,17 +125,6 @@ impl ReconnectingConnection {
     }
 
     fn from_dialler(dialler: Dialler, is_reported: bool) -> Self {
-        let address = &dialler.address;
-        let needed = address.replicas;
-        let replicas = (needed > 0).then(|| {
-            let address = Address {
-                replicas: 0,
-                failover: Failover::Never,
-                ..address.clone()
-            };
-            Box::new(Replicas::new(needed, Self::new(address, Arc::default())))
-        });
-
         let shared = Shared {
             dialler: Arc::new(dialler),
             connections: Mutex::new(Connections::new()),
@@ -151,8 +140,19 @@ impl ReconnectingConnection {
         };
         Self {
             shared: Arc::new(shared),
-            replicas,
+            replicas: OnceLock::new(),
         }
+    }
+
+    pub(crate) fn replicas(&self) -> &Replicas {
+        self.replicas.get_or_init(|| {
+            let address = Address {
+                replicas: 0,
+                failover: Failover::Never,
+                ..self.address().clone()
+            };
+            Box::new(Replicas::new(Self::new(address, Arc::default())))
+        })
     }
 
     /// Returns the open connection, if there is one.

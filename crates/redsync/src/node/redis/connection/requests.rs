@@ -415,10 +415,10 @@ impl ReconnectingConnection {
         importing: Option<u16>,
     ) -> Cold<'_, Result<(), NodeFault>> {
         Box::pin(async move {
-            let Some(replicas) = &self.replicas else {
+            if self.address().replicas == 0 {
                 return Ok(());
-            };
-            Overdue::blame_replicas(replicas.confirm(self, importing)).await
+            }
+            Overdue::blame_replicas(self.replicas().confirm(self, importing)).await
         })
     }
 }

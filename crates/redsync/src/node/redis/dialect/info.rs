@@ -319,6 +319,30 @@ pub(crate) fn replica_count(info: &str) -> usize {
     count.unwrap_or_default()
 }
 
+/// Counts the replicas that can confirm a write, and could take over. A tool that only copies the stream, as
+/// `redis-cli --replica` does, announces no port. A proxy may hide both the port and the address.
+pub(crate) fn synchronised_replicas(replication: &str) -> u32 {
+    let is_synchronised = |line: &&str| {
+        let is_tool = line.contains(",port=0,") && !line.contains("ip=0.0.0.0,");
+        line.starts_with("slave") && line.contains("state=online") && !is_tool
+    };
+    let count = replication.lines().filter(is_synchronised).count();
+    u32::try_from(count).unwrap_or(u32::MAX)
+}
+
+/// Returns the command for [`has_kept_data`].
+pub(crate) fn persistence() -> Command {
+    Command::new("INFO").arg("persistence")
+}
+
+/// Returns true if the server has started from an append-only file that had data.
+pub(crate) fn has_kept_data(persistence: &str) -> bool {
+    let is_zero = |name| field(persistence, name).is_none_or(|count| count == "0");
+    // The base size is that of the file at the start, until it is rewritten.
+    let had_commands = !is_zero("aof_base_size") && field(persistence, "aof_rewrites") == Some("0");
+    !is_zero("aof_enabled") && (had_commands || !is_zero("rdb_last_load_keys_loaded"))
+}
+
 /// Returns true if the section `server` comes from a member of a cluster. Valkey has its own name for the field.
 pub(crate) fn is_cluster_mode(server: &str) -> bool {
     ["redis_mode", "server_mode"]

@@ -61,6 +61,11 @@ impl<'a> Keys<'a> {
         [self.lease(), self.queue(), self.fence(), self.readers()]
     }
 
+    /// Returns the key that a connection writes before `WAIT`.
+    pub(crate) const fn replicated(self) -> Key<'a> {
+        self.sibling("}:redsync:replicated", ":redsync:tagged:replicated")
+    }
+
     /// Returns a key in the same slot that never exists.
     pub(crate) const fn none(self) -> Key<'a> {
         self.sibling("}:redsync:none", ":redsync:tagged:none")

@@ -322,7 +322,7 @@ impl Route {
     /// Returns true if leases count only once replicas have them.
     pub(crate) fn needs_replicas(&self) -> bool {
         match &self.server {
-            Server::Single(server) => server.replicas.is_some(),
+            Server::Single(server) => server.address().replicas > 0,
             Server::Cluster(cluster) => cluster.needs_replicas(),
             Server::Client { .. } => false,
         }

@@ -13,7 +13,7 @@ use crate::node::redis::config::account::Account;
 use crate::node::redis::connection::handshake::RawConnection;
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::faults::{disconnect_before_use, unless_transient};
-use crate::node::redis::dialect::info::{self, ServerInfo, field};
+use crate::node::redis::dialect::info::{self, ServerInfo};
 use crate::node::redis::dialect::keys::MARKER;
 use crate::node::redis::dialect::{replies, scripts};
 use crate::node::redis::wire::Value;
@@ -174,11 +174,8 @@ pub(super) async fn has_kept_data(
     open: &mut RawConnection,
     account: &Account,
 ) -> Result<bool, NodeFault> {
-    let info = text(open, &Command::new("INFO").arg("persistence"), account).await?;
-    let is_zero = |name| field(&info, name).is_none_or(|count| count == "0");
-    // The base size is that of the file at the start, until it is rewritten.
-    let had_commands = !is_zero("aof_base_size") && field(&info, "aof_rewrites") == Some("0");
-    Ok(!is_zero("aof_enabled") && (had_commands || !is_zero("rdb_last_load_keys_loaded")))
+    let persistence = text(open, &info::persistence(), account).await?;
+    Ok(info::has_kept_data(&persistence))
 }
 
 /// Returns the reply to `command`, or nothing if the server refuses it.

@@ -1,4 +1,5 @@
-//! Implements leases that count only once replicas have them: `?replicas=N`.
+//! Waits until replicas have a lease: each lease with `?replicas=N`, and otherwise the record of a job that
+//! runs at most once.
 //!
 //! `WAIT` reports how many replicas have received the last write of its own connection, and blocks
 //! that connection. So it has a connection of its own, which first writes a small key. Replication
@@ -11,23 +12,55 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 use crate::node::NodeFault;
+use crate::node::fault::UNREPLICATED;
 use crate::node::overdue::Overdue;
 use crate::node::redis::connection::exchange::{Exchange, Executing};
-use crate::node::redis::connection::reconnecting::ReconnectingConnection;
+use crate::node::redis::connection::reconnecting::{DEMOTED, ReconnectingConnection};
 use crate::node::redis::dialect::client::{Command, Reply};
-use crate::node::redis::dialect::keys::marker_in_slot;
-use crate::node::redis::dialect::replies::unexpected;
+use crate::node::redis::dialect::faults::is_command_refusal;
+use crate::node::redis::dialect::info::synchronised_replicas;
+use crate::node::redis::dialect::keys::{Keys, marker_in_slot};
+use crate::node::redis::dialect::replies::{text, unexpected};
+use crate::protocol::LockName;
+
+/// Waits briefly until all connected replicas have the record `name`. Succeeds at once if the server hides its
+/// replicas, or refuses to wait for them.
+pub(crate) async fn replicate_record(
+    primary: &ReconnectingConnection,
+    name: &LockName,
+) -> Result<(), NodeFault> {
+    if primary.server_info().await?.is_none() {
+        return Ok(());
+    }
+    // Not the handshake's count, because replicas come and go.
+    let replication = primary.execute(Command::new("INFO").arg("replication"));
+    let connected = synchronised_replicas(&text(replication.await)?);
+    if connected == 0 {
+        return Ok(());
+    }
+
+    let key = Keys::new(name).replicated().concat();
+    let is_elsewhere = |code: &str| code == TAKEN_OVER || DEMOTED.contains(&code);
+    match primary.replicas().wait(primary, &key, false, connected).await {
+        Ok(confirmed) if confirmed < connected => Err(NodeFault::refused(
+            UNREPLICATED,
+            format!("only {confirmed} of its {connected} replicas have the run's record, so a failover could repeat the job"),
+        )
+        .with_fix("check the replicas with INFO replication, and call the job again")),
+        Err(fault) if !is_command_refusal(&fault) || fault.code().is_some_and(is_elsewhere) => Err(fault),
+        _ => Ok(()),
+    }
+}
 
 /// Confirms leases on a server's replicas.
 pub(crate) struct Replicas {
-    pub(crate) needed: u32,
     /// A second connection, because `WAIT` blocks it.
     server: ReconnectingConnection,
 }
 
 impl Replicas {
-    pub(crate) fn new(needed: u32, server: ReconnectingConnection) -> Self {
-        Self { needed, server }
+    pub(crate) fn new(server: ReconnectingConnection) -> Self {
+        Self { server }
     }
 
     /// Waits until enough replicas have the lease that the server has just granted. `importing` is the
@@ -52,10 +85,34 @@ impl Replicas {
             .map(marker_in_slot)
             .or_else(|| Some(epoch?.key().to_owned()));
         let key = marker.map(|marker| marker.replace("marker", "replicated"));
-        let (Some(connection), Some(key)) = (connection, key) else {
+        let Some(key) = key else {
             return Err(NodeFault::disconnected("the connection broke"));
         };
 
+        let needed = primary.address().replicas;
+        let confirmed = self
+            .wait(primary, &key, importing.is_some(), needed)
+            .await?;
+        if confirmed >= needed {
+            return Ok(());
+        }
+        let message = format!(
+            "only {confirmed} of {needed} replicas have confirmed the lease, so it does not count"
+        );
+        Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
+    }
+
+    /// Returns how many replicas have all writes so far, once that is `needed` or the round ends.
+    async fn wait(
+        &self,
+        primary: &ReconnectingConnection,
+        key: &str,
+        is_importing: bool,
+        needed: u32,
+    ) -> Result<u32, NodeFault> {
+        let Some(connection) = primary.current() else {
+            return Err(NodeFault::disconnected("the connection broke"));
+        };
         let server_info = primary.known_info();
         let run_id = server_info
             .as_ref()
@@ -64,7 +121,7 @@ impl Replicas {
             // While this caller waited for its turn, another one may have given the connection up.
             match primary.current() {
                 Some(present) if Arc::ptr_eq(&present, &connection) => {
-                    self.count(&key, importing.is_some(), run_id).await
+                    self.count(key, is_importing, run_id, needed).await
                 }
                 _ => Err(NodeFault::disconnected("the connection broke")),
             }
@@ -76,35 +133,29 @@ impl Replicas {
             .connection()
             .await
             .map_err(NodeFault::perhaps_applied)?;
-        let confirmed = match waiting.rounds.next(count).await {
-            Ok(confirmed) => confirmed,
-            Err(fault) => {
-                if fault.code() == Some(TAKEN_OVER) {
-                    // Either connection may be the one that still leads to the former server.
-                    primary.shared.replace(&connection, Some(&fault));
-                }
-                return Err(fault.perhaps_applied());
+        waiting.rounds.next(count).await.map_err(|fault| {
+            if fault.code() == Some(TAKEN_OVER) {
+                // Either connection may be the one that still leads to the former server.
+                primary.shared.replace(&connection, Some(&fault));
             }
-        };
-
-        let needed = self.needed;
-        if confirmed >= needed {
-            return Ok(());
-        }
-        let message = format!(
-            "only {confirmed} of {needed} replicas have confirmed the lease, so it does not count"
-        );
-        Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
+            fault.perhaps_applied()
+        })
     }
 
-    async fn count(&self, key: &str, is_importing: bool, run_id: &str) -> Result<u32, NodeFault> {
+    async fn count(
+        &self,
+        key: &str,
+        is_importing: bool,
+        run_id: &str,
+        needed: u32,
+    ) -> Result<u32, NodeFault> {
         let write = Command::new("SET")
             .arg(key)
             .arg("")
             .arg("PX")
             .number(KEY_EXPIRY);
         let wait = Command::new("WAIT")
-            .number(self.needed.into())
+            .number(needed.into())
             .number(WAIT_TIMEOUT.as_millis() as u64);
 
         // SAFETY RULE (protocol §10): `WAIT` covers only the writes of its own connection.
