@@ -206,7 +206,12 @@ impl Proxy {
     ///
     /// If the server has only a unix socket.
     pub fn lead_to(&self, server: &RedisServer) {
-        let upstream = resolved(server.address());
+        self.lead_to_address(server.address());
+    }
+
+    /// As [`lead_to`](Self::lead_to), for any address.
+    pub fn lead_to_address(&self, upstream: impl ToSocketAddrs) {
+        let upstream = resolved(upstream);
         self.change(|relay| relay.set_upstream(upstream));
     }
 

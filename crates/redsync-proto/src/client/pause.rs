@@ -22,6 +22,9 @@ pub struct ServerRun {
     /// How long ago the server was promoted. `None` if it was not, or hides that.
     #[doc(hidden)]
     pub since_promotion: Option<Duration>,
+    /// How long ago the process of a promoted server started. `None` for any other server.
+    #[doc(hidden)]
+    pub since_start: Option<Duration>,
     /// True if the server is known to have started from an append-only file that had data.
     #[doc(hidden)]
     pub has_kept_data: bool,

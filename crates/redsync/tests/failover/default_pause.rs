@@ -363,6 +363,37 @@ fn a_job_that_runs_at_most_once_is_refused_by_a_young_remote_server_without_a_re
     });
 }
 
+#[test]
+fn a_job_that_runs_at_most_once_is_not_refused_after_a_restart_with_data() {
+    let server = RedisServer::builder().persistent().start();
+    server.set("other", "data", None);
+    server.restart();
+    simulate(async |network| {
+        let job = remote(network, &server).once("job", DAY).at_most_once();
+
+        assert!(job.begin().await.unwrap().is_some());
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_runs_at_most_once_is_not_refused_after_a_failover_that_its_client_has_seen() {
+    let (primary, promoted) = (RedisServer::start(), promoted());
+    local(&promoted).await;
+    promoted.age_markers();
+    let old = Front::before(
+        &promoted,
+        &[Quirk::InfoShows("uptime_in_seconds", "900000")],
+    );
+    let address = Proxy::before(&primary);
+    let redsync = connect_urls(address.url()).await.unwrap();
+
+    address.lead_to_address(old.address());
+    primary.kill();
+
+    let job = redsync.once("job", DAY).at_most_once().expiry(secs(2));
+    assert!(job.wait(DEADLINE).begin().await.unwrap().is_some());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_scheduled_time_from_before_a_promotion_is_a_guess() {
     let hour = (SystemClock.wall_micros() / 3_600_000_000 + 12) % 24;

@@ -284,9 +284,10 @@ impl Node for RedisNode {
     }
 
     fn has_kept_data(&self) -> Option<Answer<'_, bool>> {
-        let asking = self.route.single()?.execute(info::persistence());
+        let server = self.route.single()?;
         Some(Box::pin(async {
-            Ok(info::has_kept_data(&replies::text(asking.await)?))
+            let persistence = replies::text(server.execute(info::persistence()).await)?;
+            Ok(info::has_kept_data(&persistence))
         }))
     }
 

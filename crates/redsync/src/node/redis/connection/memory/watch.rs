@@ -241,6 +241,7 @@ impl ServerWatch {
             age: since.filter(|_| !evidence.is_first).map(elapsed),
             is_first: evidence.is_first,
             since_promotion: promoted_at.map(elapsed),
+            since_start: promoted_at.and(info.started()).map(elapsed),
             has_kept_data: evidence.has_kept_data,
             is_witnessed: evidence.is_witnessed,
             restart_guard: None,
