@@ -25,6 +25,8 @@ pub struct ScheduledTime {
     pub until: u64,
     /// A hash of the schedule's text.
     pub schedule: u32,
+    /// The time zone's offsets from UTC at `time` and at `until`, in seconds. The records of 0.2.0 have none.
+    pub offsets: Option<[i32; 2]>,
 }
 
 /// The records that a node stores under a job's two record [names](ScheduledTime::names).
@@ -70,9 +72,19 @@ impl ScheduledTime {
     /// Returns true if a record of this time means that `call` does not need to run.
     ///
     /// A machine in another time zone has other times for the same text. It shares the run of this
-    /// one.
-    pub const fn covers(self, call: Self) -> bool {
-        call.time <= self.time || call.schedule == self.schedule && call.time < self.until
+    /// one, unless its wall clock already shows the next time.
+    pub fn covers(self, call: Self) -> bool {
+        let is_shared = call.schedule == self.schedule && call.time < self.until;
+        call.time <= self.time || is_shared && !self.is_followed_by(call)
+    }
+
+    /// Returns true if `call` is at the same local time as this one's next, each in its own time zone.
+    fn is_followed_by(self, call: Self) -> bool {
+        let (Some([_, at_next]), Some([at_call, _])) = (self.offsets, call.offsets) else {
+            return false;
+        };
+        let local = |time: u64, offset: i32| time.saturating_add_signed(offset.into());
+        local(call.time, at_call) == local(self.until, at_next)
     }
 
     /// Returns one node's vote on a call for this time. `None` if the call is
@@ -157,9 +169,13 @@ impl ScheduledTime {
         NAME_SUFFIXES.contains(&end).then_some(job)
     }
 
-    /// Returns the payload of a record's token: `TIME UNTIL HASH`.
+    /// Returns the payload of a record's token: `TIME UNTIL HASH zone=OFFSET,OFFSET`.
     pub fn payload(self) -> String {
-        format!("{} {} {:08x}", self.time, self.until, self.schedule)
+        let times = format!("{} {} {:08x}", self.time, self.until, self.schedule);
+        match self.offsets {
+            Some([first, second]) => format!("{times} zone={first},{second}"),
+            None => times,
+        }
     }
 
     /// Reads a [payload](Self::payload). Later versions may add words.
@@ -169,6 +185,10 @@ impl ScheduledTime {
             time: words.next()?.parse().ok()?,
             until: words.next()?.parse().ok()?,
             schedule: u32::from_str_radix(words.next()?, 16).ok()?,
+            offsets: words.next().and_then(|word| {
+                let (first, second) = word.strip_prefix("zone=")?.split_once(',')?;
+                Some([first.parse().ok()?, second.parse().ok()?])
+            }),
         })
     }
 
@@ -190,6 +210,7 @@ mod tests {
             time,
             until: time + gap,
             schedule: 7,
+            offsets: None,
         }
     }
 
@@ -203,6 +224,26 @@ mod tests {
             let is_early = |by| at(DAY, gap).is_early_for_next(seconds(DAY + gap - by));
             assert!(is_early(most) && !is_early(most + 1), "{gap}");
         }
+    }
+
+    #[test]
+    fn a_recorded_run_covers_the_same_day_in_another_zone_but_not_the_next() {
+        // 02:30 in UTC on 2 March 2027, and that time in other zones.
+        let stored = "1803954600 1804041000 00000007 zone=0,0";
+        let record = ScheduledTime::in_payload(stored).unwrap();
+        let call = |day: u64, offset: i32| ScheduledTime {
+            offsets: Some([offset; 2]),
+            ..at(
+                (record.time + day * DAY).saturating_add_signed((-offset).into()),
+                DAY,
+            )
+        };
+
+        assert_eq!(record.payload(), stored);
+        assert!(record.covers(call(0, 3_600)) && record.covers(call(0, -18_000)));
+        assert!(!record.covers(call(1, 3_600)));
+        let of_0_2_0 = ScheduledTime::in_payload("1803954600 1804041000 00000007").unwrap();
+        assert!(of_0_2_0.covers(call(0, -18_000)) && !of_0_2_0.covers(call(1, 0)));
     }
 
     #[test]

@@ -195,6 +195,7 @@ impl Schedule {
             time,
             until: time + gap,
             schedule: 0,
+            offsets: None,
         }
     }
 
