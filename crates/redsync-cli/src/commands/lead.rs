@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use crate::acquire::{HoldPolicy, acquire};
-use crate::cli::{LeadArgs, OnLost};
+use crate::cli::LeadArgs;
 use crate::commands::run::{exit, release, run_under, watchdog};
 use crate::exit::Exit;
 use crate::process::reaper::Reaper;
@@ -31,7 +31,6 @@ pub(crate) async fn lead(
     signals: &mut Signals,
     report: &Report,
 ) -> Result<Exit, Failure> {
-    args.check()?;
     let run = &args.run;
     let mut backoff = Backoff::default();
     let mut stop_requests = StopRequests::default();
@@ -147,44 +146,6 @@ async fn wait(pause: Duration, signals: &mut Signals) -> Result<(), Failure> {
             Ok(())
         })
         .await
-}
-
-impl LeadArgs {
-    /// Refuses the options of `run` that would let two commands run at the same time, or leave a
-    /// leader without a term.
-    fn check(&self) -> Result<(), Failure> {
-        if self.run.on_lost == OnLost::Warn {
-            return Err(Failure::usage(
-                "--on-lost warn is for `run` only, because a former leader's command must end",
-            ));
-        }
-        if self.run.acquire.no_fence {
-            return Err(Failure::usage(
-                "--no-fence is for `run` only, because the fence is the leader's term",
-            ));
-        }
-        if self.run.acquire.shared {
-            return Err(Failure::usage(
-                "--shared is for `run` only, because there is just one leader",
-            ));
-        }
-        if !self.run.and.is_empty() {
-            return Err(Failure::usage(
-                "--and is for `run` only, because `lead` takes part in just one election",
-            ));
-        }
-        if self.run.slots.is_some() {
-            return Err(Failure::usage(
-                "--slots is for `run` only, because there is just one leader",
-            ));
-        }
-        if self.run.at_least.is_some() {
-            return Err(Failure::usage(
-                "--at-least is for `run` only, because the next candidate takes over immediately",
-            ));
-        }
-        Ok(())
-    }
 }
 
 /// What a candidate does after its command has ended.

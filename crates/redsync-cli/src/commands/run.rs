@@ -28,12 +28,6 @@ pub(crate) async fn run(
     signals: &mut Signals,
     report: &Report,
 ) -> Result<Exit, Failure> {
-    if args.acquire.shared && !args.and.is_empty() {
-        return Err(Failure::usage(
-            "--shared takes one lock; it cannot be used with --and",
-        ));
-    }
-
     let (guards, watchdog) = lock(client, args, signals, report).await?;
     let held = RunLock::new(&guards, watchdog, args, report);
     let ended = run_under(held, args, &[], reaper, signals).await;

@@ -9,9 +9,10 @@ use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
 
+use const_fnv1a_hash::fnv1a_hash_str_32 as hash;
+
 use crate::report::Report;
 use crate::store::local_store::LocalStore;
-use crate::store::origin::hash;
 
 /// Reports all present risks of one `kind` that `subject` has. There may be none.
 pub(crate) fn report(kind: &str, subject: &str, risks: &[String], report: &Report) {

@@ -6,18 +6,20 @@
 
 use std::env;
 
+use clap::parser::ValueSource;
 use clap::{Arg, CommandFactory};
-use redsync::redis::{Finding, Severity};
+use redsync::redis::Finding;
 
+use super::refusal;
 use crate::cli::Cli;
 use crate::store::node_list::{MACHINE, NODES};
 use crate::store::nodes::Nodes;
-use crate::store::{inherited, mistakes, nodes_file, settings};
+use crate::store::{WHEN_TO_MOVE, inherited, nodes_file, settings};
 use crate::text::names::is_near;
 use crate::text::variables;
 
 /// Returns an error for each variable that seems to be a misspelling of one that redsync reads.
-pub(crate) fn misspelt(nodes: &Nodes) -> Vec<Finding> {
+pub(super) fn misspelt(nodes: &Nodes) -> Vec<Finding> {
     let finding = |(name, value): (String, String)| {
         let meant = meant_variable(&name, &value)?;
         let names_nodes = [NODES, MACHINE, nodes_file::VARIABLE].contains(&meant);
@@ -25,8 +27,7 @@ pub(crate) fn misspelt(nodes: &Nodes) -> Vec<Finding> {
             return None;
         }
 
-        let when = mistakes::WHEN_TO_MOVE;
-        let fix = format!("unset it to go on as before, or rename it to {meant} {when}");
+        let fix = format!("unset it to go on as before, or rename it to {meant} {WHEN_TO_MOVE}");
         Some(ignored(&name).with_fix(fix))
     };
     unread().filter_map(finding).collect()
@@ -34,7 +35,7 @@ pub(crate) fn misspelt(nodes: &Nodes) -> Vec<Finding> {
 
 /// Returns an error for each variable that is named after an option of `subcommand` that this call
 /// lacks.
-pub(crate) fn named_after_options(subcommand: &str) -> Vec<Finding> {
+pub(super) fn named_after_options(subcommand: &str) -> Vec<Finding> {
     // The enclosing call has accepted them, and may have passed them on.
     if inherited::is_nested() {
         return Vec::new();
@@ -53,7 +54,7 @@ pub(crate) fn named_after_options(subcommand: &str) -> Vec<Finding> {
 
 fn ignored(name: &str) -> Finding {
     let cause = format!("{name} is set, but redsync does not read it");
-    Finding::new(Severity::Error, "ignored_variable", cause)
+    refusal("ignored_variable", cause)
 }
 
 /// Returns the name and the value of each `REDSYNC_` variable whose value does not reach redsync.
@@ -89,29 +90,25 @@ fn missing_option(word: &str, value: &str, subcommand: &str) -> Option<String> {
 
     // Many innocent words are one letter away from a short name.
     let is_meant = |long: &str| long == word || (long.len() > 5 && is_near(long, &word));
-    let cli = Cli::command();
-    let own = cli.find_subcommand(subcommand)?.get_arguments();
-    let mut options = own.chain(cli.get_arguments());
+    let mut cli = Cli::command();
+    // Gives the subcommand the global options.
+    cli.build();
+    let definition = cli.find_subcommand(subcommand)?;
+    let mut options = definition.get_arguments();
     let option = options.find(|option| option.get_long().is_some_and(is_meant))?;
     let is_off =
         !option.get_action().takes_values() && ["0", "false", "no", "off"].contains(&value);
+
+    let call = cli.clone().try_get_matches().ok()?;
+    let (_, call) = call.subcommand()?;
+    let is_given = |option: &Arg| {
+        let id = option.get_id().as_str();
+        call.try_contains_id(id).is_ok() && call.value_source(id) == Some(ValueSource::CommandLine)
+    };
     option
         .get_long()
         .filter(|_| !is_off && !is_given(option))
         .map(str::to_owned)
-}
-
-fn is_given(option: &Arg) -> bool {
-    let mut longs = option.get_all_aliases().unwrap_or_default();
-    longs.extend(option.get_long());
-    let mut shorts = option.get_all_short_aliases().unwrap_or_default();
-    shorts.extend(option.get_short());
-
-    let mut before_command = arguments().take_while(|word| word != "--");
-    before_command.any(|word| match word.strip_prefix("--") {
-        Some(long) => longs.iter().any(|it| long.split('=').next() == Some(it)),
-        None => word.starts_with('-') && word.contains(shorts.as_slice()),
-    })
 }
 
 /// Returns true if `value` is an argument of this call, or the value of a variable that it reads.
