@@ -259,6 +259,27 @@ fn cron_tz_may_be_empty_or_ignored_or_repeated_in_the_schedule() {
 }
 
 #[test]
+fn a_call_at_a_time_that_only_a_year_as_the_sixth_field_gives_is_refused() {
+    let call = |schedule: &str| {
+        Machine::new().redsync(["once", "--json", "--schedule", schedule, "job", "true"])
+    };
+    // With a year, this is every minute. With seconds, it is one distant hour.
+    let hour = ((SystemClock.wall_micros() / 3_600_000_000 + 12) % 24).max(1);
+    let ambiguous = format!("TZ=UTC * * {hour} * 1-7 *");
+
+    let refused = call(&ambiguous);
+
+    assert_eq!(refused.stderr_json()["refusal"], "year_as_sixth_field");
+    for meant in [
+        ambiguous.trim_end_matches('*'),
+        &format!("{ambiguous} *"),
+        "*/10 * * * * *",
+    ] {
+        call(meant).exits(0);
+    }
+}
+
+#[test]
 fn force_with_yes_leaves_the_data_of_an_application() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);

@@ -28,7 +28,10 @@ pub(super) fn find(command: &Command) -> Vec<Finding> {
     }
 
     match command {
-        Command::Once(once) => mistakes.extend(once.schedule.as_deref().and_then(other_zone)),
+        Command::Once(once) => {
+            mistakes.extend(once.schedule.as_deref().and_then(other_zone));
+            mistakes.extend(once.schedule.as_deref().and_then(year_as_sixth_field));
+        }
         Command::Unlock(unlock) if unlock.force && unlock.lease.parse::<Lease>().is_ok() => {
             let cause = "--force takes a lock's name, but this is a lease";
             let fix = "release it with `redsync unlock LEASE`, without --force";
@@ -155,6 +158,24 @@ fn other_zone(schedule: &str) -> Option<Finding> {
         names::for_shell(&in_zone)
     );
     Some(refusal("other_zone", cause).with_fix(fix))
+}
+
+/// Refuses a call at a time that `schedule` has only if its sixth field is the year, as supercronic reads it.
+fn year_as_sixth_field(schedule: &str) -> Option<Finding> {
+    let words: Vec<&str> = bare(schedule).split_whitespace().collect();
+    let fields = words.iter().filter(|word| !word.contains("TZ=")).count();
+    let without_year = words.split_last()?.1.join(" ");
+    if fields != 6 || !has_time_now(&without_year) || has_time_now(schedule) {
+        return None;
+    }
+
+    let cause = "this call seems to follow a scheduler that reads the sixth field as the year, but redsync reads \
+                 the first of six as seconds, so runs can be skipped";
+    let fix = format!(
+        "write --schedule {}; if the first field does mean seconds, add a seventh field, `*`",
+        names::for_shell(&without_year)
+    );
+    Some(refusal("year_as_sixth_field", cause).with_fix(fix))
 }
 
 /// Returns true if a scheduler that follows `schedule` could have started this call.
