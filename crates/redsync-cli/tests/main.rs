@@ -17,6 +17,7 @@ mod getting_started;
 mod hold;
 mod jobs;
 mod json_members;
+mod last_run;
 mod lead;
 mod leases;
 mod limits;

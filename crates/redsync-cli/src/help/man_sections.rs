@@ -22,6 +22,10 @@ pub(crate) const FILES: Table = &[
          call that has lost its REDSYNC_NODES or REDSYNC_PREFIX. Delete it to forget a trial.",
     ),
     (
+        "$XDG_STATE_HOME/redsync/last-runs",
+        "Hashes of jobs, and when each last ran. `once` uses them if the nodes have lost a run record.",
+    ),
+    (
         "$XDG_STATE_HOME/redsync/risks/",
         "Hashes of the warnings that --quiet prints only once. Delete this directory to see them \
          again. They concern lasting risks, such as a server that may evict locks, or a key \

@@ -2,6 +2,7 @@
 //! machine. `nodes` makes the choice.
 
 pub(crate) mod inherited;
+pub(crate) mod last_run;
 pub(crate) mod local_store;
 pub(crate) mod node_list;
 pub(crate) mod nodes;

@@ -68,3 +68,22 @@ const TAG_BYTES: usize = 8;
 
 /// How many entries a key may be in.
 const PROBES: u64 = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_stays_small_and_has_no_key() {
+        let directory = tempfile::tempdir().unwrap();
+        let table = Table::open(directory.path().join("table")).unwrap();
+
+        for day in 0..20_000 {
+            table.set(&format!("secret-{day}"), [7; 24]);
+        }
+
+        assert_eq!(table.get("secret-19999"), Some([7; 24]));
+        let bytes = std::fs::read(table.path()).unwrap();
+        assert!(bytes.len() < 132_000 && !bytes.windows(6).any(|it| it == b"secret"));
+    }
+}

@@ -1,0 +1,110 @@
+//! `once` keeps a copy of each run, which counts if the server loses the run's record.
+
+use std::fs;
+
+use redsync_testkit::{RedisServer, secs};
+
+use crate::support::{Machine, Outcome};
+
+const CADENCES: [[&str; 2]; 2] = [["--every", "1d"], ["--schedule", "TZ=UTC 0 0 29 2 */7"]];
+const COPY: &str = "state/redsync/last-runs";
+
+fn once(machine: &Machine, cadence: [&str; 2], options: &[&str]) -> Outcome {
+    machine.redsync([&["once"], &cadence[..], options, &["job", "echo", "ran"]].concat())
+}
+
+/// Makes the first run, which is in doubt on a new server.
+fn pay(machine: &Machine, cadence: [&str; 2]) {
+    once(machine, cadence, &["--at-most-once", "--unknown", "run"]).stdout_is("ran\n");
+}
+
+#[test]
+fn a_machine_that_has_made_or_seen_a_run_does_not_repeat_it_after_a_flush() {
+    for cadence in CADENCES {
+        let server = RedisServer::start();
+        let [maker, witness] = [(); 2].map(|()| Machine::with_nodes([&server]));
+        pay(&maker, cadence);
+        once(&witness, cadence, &["--at-most-once"]).stdout_is("");
+
+        server.command(&["FLUSHALL"]);
+
+        let skipped = once(&maker, cadence, &["--at-most-once", "-q", "--skipped", "3"]);
+        skipped.exits(3);
+        skipped.stdout_is("");
+        skipped.stderr_has("--unknown run");
+        let facts = once(&witness, cadence, &["--at-most-once", "--json"]).stderr_json();
+        assert!(
+            facts["name"] == "job" && facts["due_in_ms"].as_u64() > Some(0),
+            "{facts}"
+        );
+        pay(&maker, cadence);
+    }
+}
+
+#[test]
+fn removing_the_record_makes_the_job_due() {
+    for cadence in CADENCES {
+        let server = RedisServer::start();
+        let machine = Machine::with_nodes([&server]);
+        pay(&machine, cadence);
+        let is_record =
+            |key: &String| key.starts_with("job:done:") && key.ends_with(char::is_numeric);
+
+        let record = server.keys().into_iter().find(is_record).unwrap();
+        machine
+            .redsync(["unlock", "--force", "--yes", &record])
+            .exits(0);
+
+        once(&machine, cadence, &["--at-most-once"]).stderr_lacks("remembers");
+    }
+}
+
+#[test]
+fn an_ordinary_job_runs_again_on_a_server_for_tests() {
+    let server = RedisServer::start();
+    let unguarded = Machine::with_nodes([&server]);
+    let local = Machine::with_nodes([&server]).with_default_restart_guard();
+
+    for machine in [&unguarded, &unguarded, &local, &local] {
+        server.command(&["FLUSHALL"]);
+        once(machine, CADENCES[0], &[]).stdout_is("ran\n");
+    }
+}
+
+#[test]
+fn a_copy_that_is_damaged_or_cannot_be_written_stops_no_job() {
+    let server = RedisServer::start();
+    let [damaged, unusable] = [(); 2].map(|()| Machine::with_nodes([&server]));
+    pay(&damaged, CADENCES[0]);
+    fs::write(damaged.path(COPY), vec![0xff; 200_000]).unwrap();
+    fs::create_dir_all(unusable.path(COPY)).unwrap();
+
+    for machine in [damaged, unusable] {
+        server.command(&["FLUSHALL"]);
+        once(&machine, CADENCES[0], &["--at-most-once"]).stdout_is("ran\n");
+    }
+}
+
+#[test]
+fn a_recorded_copy_opens() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    // The entry of `once --every 1d job`, as 0.3.0 writes it. Only its key and its time vary.
+    let tag = const_fnv1a_hash::fnv1a_hash_str_64(&format!("{}\n\njob\n86400", server.url()));
+    let began = std::time::UNIX_EPOCH.elapsed().unwrap() - secs(3_600);
+    let mut file = vec![0; usize::try_from(tag % 4_093).unwrap() * 32];
+    file.extend(tag.to_le_bytes());
+    file.extend(
+        u64::try_from(began.as_millis())
+            .unwrap()
+            .to_le_bytes()
+            .repeat(3),
+    );
+    fs::create_dir_all(machine.path("state/redsync")).unwrap();
+    fs::write(machine.path(COPY), file).unwrap();
+
+    let skipped = once(&machine, CADENCES[0], &["--at-most-once"]);
+
+    skipped.stdout_is("");
+    skipped.stderr_has("due again in 22 h");
+}
