@@ -279,3 +279,21 @@ async fn assert_locks_on(locks: &Redsync, server: &RedisServer) {
     assert_eq!(server.get("free").as_deref(), Some(guard.token().as_str()));
     guard.unlock().await.unwrap();
 }
+
+#[test]
+fn doctor_reports_a_name_that_leads_to_two_primaries_but_not_to_a_replica() {
+    let (first, second) = (RedisServer::start(), RedisServer::start());
+    let replica = RedisServer::builder().replica_of(&first).start();
+    simulate(async |network| {
+        for (other, is_reported) in [(&second, true), (&replica, false), (&first, false)] {
+            network.set_localhost(&[&first, other]);
+            let node = redsync::redis::RedisNode::open("redis://localhost").unwrap();
+            let expiry = redsync::node::Expiry::new(secs(8)).unwrap();
+
+            let findings = node.examine(expiry, None, false).await.unwrap().findings;
+
+            let is_found = findings.iter().any(|it| it.kind == "several_primaries");
+            assert_eq!(is_found, is_reported, "{findings:?}");
+        }
+    });
+}

@@ -15,7 +15,7 @@ pub(crate) struct Addresses(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// In the resolver's order. Empty before the lookup.
+    /// In the order in which they are tried. Empty before the lookup.
     candidates: Vec<SocketAddr>,
     /// The address that has accepted the handshake's latest connection.
     accepted: Option<SocketAddr>,
@@ -24,6 +24,14 @@ struct State {
 }
 
 impl Addresses {
+    /// Returns the addresses for a handshake that may use only these `candidates`.
+    pub(super) fn only(candidates: Vec<SocketAddr>) -> Self {
+        Self(Mutex::new(State {
+            candidates,
+            ..State::default()
+        }))
+    }
+
     /// Returns the candidates, unless the name has yet to be looked up.
     pub(super) fn candidates(&self) -> Option<Vec<SocketAddr>> {
         let candidates = &self.0.lock().candidates;
@@ -65,9 +73,6 @@ impl Addresses {
         if candidates.is_empty() {
             return None;
         }
-        Some(Self(Mutex::new(State {
-            candidates,
-            ..State::default()
-        })))
+        Some(Self::only(candidates))
     }
 }

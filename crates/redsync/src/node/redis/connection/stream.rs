@@ -134,10 +134,7 @@ async fn connect_tcp(
 ) -> io::Result<(Socket, SocketAddr)> {
     let candidates = match addresses.candidates() {
         Some(candidates) => candidates,
-        None => {
-            let found = LatencyEstimate::step(resolve(host, port)).await?;
-            found.take(MAX_ADDRESSES).collect()
-        }
+        None => LatencyEstimate::step(resolve(host, port)).await?,
     };
     let Some((first, others)) = candidates.split_first() else {
         return Err(io::Error::other("no address found for host"));
@@ -176,9 +173,10 @@ async fn open_tcp(address: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-async fn resolve(host: &str, port: u16) -> io::Result<std::vec::IntoIter<SocketAddr>> {
+/// Returns the addresses of `host`, in the order in which a dial tries them.
+pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse() {
-        return Ok(vec![SocketAddr::new(address, port)].into_iter());
+        return Ok(vec![SocketAddr::new(address, port)]);
     }
     let look_up = async || {
         #[cfg(feature = "_simulated-network")]
@@ -188,7 +186,17 @@ async fn resolve(host: &str, port: u16) -> io::Result<std::vec::IntoIter<SocketA
         let name = (host.to_owned(), port);
         spawn_blocking(move || name.to_socket_addrs()).await?
     };
-    Lookups::wait_for(repeat_while_silent(look_up)).await
+    let found = Lookups::wait_for(repeat_while_silent(look_up)).await?;
+    Ok(in_fixed_order(found.collect()))
+}
+
+/// SAFETY RULE (protocol §5): a name server may rotate its answers, but all clients should choose the same
+/// address. The resolver only chooses the first family, because it knows which one has a route.
+fn in_fixed_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let first_family = addresses.first().map(SocketAddr::is_ipv4);
+    addresses.sort_by_key(|it| (Some(it.is_ipv4()) != first_family, it.ip()));
+    addresses.truncate(MAX_ADDRESSES);
+    addresses
 }
 
 /// Starts up to two more lookups while the first has no answer. After a lost packet, glibc asks again
@@ -400,6 +408,15 @@ mod tests {
             };
             assert_eq!(timed(repeat_while_silent(look_up)).await, expected);
         }
+    }
+
+    #[test]
+    fn addresses_are_sorted_within_the_resolver_s_order_of_families() {
+        let [low, high, six] =
+            ["10.0.0.4:1", "10.0.0.7:1", "[::1]:1"].map(|it| it.parse().unwrap());
+
+        assert_eq!(in_fixed_order(vec![high, low, six]), [low, high, six]);
+        assert_eq!(in_fixed_order(vec![six, high, low]), [six, low, high]);
     }
 
     async fn connected() -> TcpStream {

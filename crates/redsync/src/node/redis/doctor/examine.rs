@@ -16,6 +16,7 @@ use super::failover_time::{
     Tuning, failover_pause, longest_cut_off, slow_failover, unbacked_cut_off,
 };
 use super::finding::{Finding, Severity};
+use super::host_name::several_primaries;
 use super::markers::marker_notes;
 use super::members::{Member, refused_logins};
 use super::node_timeouts::NodeTimeouts;
@@ -131,11 +132,12 @@ pub(crate) async fn examine(
         };
         // Each member needs a new connection, which takes up to three round trips with TLS.
         let limit = timeout.as_duration() * 2 + round_trip * 3;
-        let (obstacle, members, sentinels, successors) = tokio::join!(
+        let (obstacle, members, sentinels, successors, primaries) = tokio::join!(
             find_obstacle(route, &name, &info),
             Member::ask_all(route, limit),
             missing_sentinels(route, limit.max(LEAST_WAIT)),
-            check_successors(route, &info, limit.max(LEAST_WAIT))
+            check_successors(route, &info, limit.max(LEAST_WAIT)),
+            several_primaries(route, &info, limit.max(LEAST_WAIT))
         );
         let node_timeouts = if route.may_fail_over() {
             NodeTimeouts::of(&members)
@@ -197,6 +199,7 @@ pub(crate) async fn examine(
         findings.extend(refused_logins(&members));
         findings.extend(sentinels);
         findings.extend(successors);
+        findings.extend(primaries);
     }
     findings.sort_by_key(|finding| Reverse(finding.severity));
 

@@ -39,7 +39,7 @@ impl Member {
         let addresses = membership.all_but(&[]).into_iter();
         let queries = addresses.map(|address| async move {
             let endpoint = membership.endpoint(&address)?;
-            let replies = timeout(limit, query_one(&endpoint, login, command)).await;
+            let replies = timeout(limit, query_one((&endpoint, None), login, command)).await;
             Some(Self {
                 address: format!("{}:{}", address.0, address.1),
                 is_primary: owners.iter().any(|(_, owner)| *owner == address),

@@ -4,13 +4,15 @@
 //! failover would cost, and `confirmations` counts the replicas that `?replicas=N` needs. `markers`
 //! guides the resharding of a cluster, and `data_loss` finds what makes a server lose locks.
 //! `members` asks all members of a cluster, and `node_timeouts` compares them.
-//! `sentinels` asks each sentinel, and `successors` each replica that may take over.
+//! `sentinels` asks each sentinel, and `successors` each replica that may take over. `host_name` asks each
+//! address of a name.
 
 mod confirmations;
 mod data_loss;
 pub(crate) mod examine;
 mod failover_time;
 pub(crate) mod finding;
+mod host_name;
 mod markers;
 mod members;
 mod node_timeouts;

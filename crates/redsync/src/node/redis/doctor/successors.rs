@@ -114,7 +114,9 @@ impl Requirement {
         };
         let endpoint = known.at(host, port).ok()?;
         let login = (&primary.login, &primary.account);
-        let [replicas, lag] = query_one(&endpoint, login, &Self::commands()).await.ok()?;
+        let [replicas, lag] = query_one((&endpoint, None), login, &Self::commands())
+            .await
+            .ok()?;
         Some(Self {
             replicas: parse_setting(&replicas)?,
             lag: parse_setting(&lag)?,

@@ -3,6 +3,7 @@
 //! locks.
 
 use std::future::{Future, poll_fn};
+use std::net::SocketAddr;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -53,9 +54,10 @@ pub(crate) async fn query_all(
         .await
 }
 
-/// Sends `commands` to one server, on a new connection. So all replies come from one process.
+/// Sends `commands` to one server, on a new connection. So all replies come from one process. `address`
+/// is the one to use among those of the endpoint's name.
 pub(crate) async fn query_one<const N: usize>(
-    endpoint: &Endpoint,
+    (endpoint, address): (&Endpoint, Option<SocketAddr>),
     (login, account): (&Login, &Account),
     commands: &[Command; N],
 ) -> Result<[Value; N], NodeFault> {
@@ -63,7 +65,7 @@ pub(crate) async fn query_one<const N: usize>(
         endpoint,
         (login, account),
         commands,
-        Addresses::default(),
+        Addresses::only(Vec::from_iter(address)),
         IfSilent::Wait,
     );
     let answers = established.await?.answers.try_into();

@@ -244,7 +244,7 @@ impl Cluster {
             let Some(connection) = server.and_then(|server| server.current()) else {
                 let login = (&self.membership.url.login, &self.membership.url.account);
                 let endpoint = self.membership.endpoint(member)?;
-                return query_one(&endpoint, login, &commands).await.ok();
+                return query_one((&endpoint, None), login, &commands).await.ok();
             };
             let [info, map] = connection.wire.send_all(commands.each_ref());
             Some([info.await.ok()?, map.await.ok()?])
