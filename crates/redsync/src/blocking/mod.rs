@@ -5,7 +5,7 @@
 //! and waits. Calls work anywhere. Inside an async runtime, they block the thread that calls them.
 //!
 //! Each method returns the same errors as the async method that it links to. It also fails with
-//! [`Error::Runtime`] if redsync's thread has ended, or if it is called on that thread.
+//! [`Error::Runtime`] if redsync's thread has ended, if it is called on that thread, or after a `fork`.
 //!
 //! ```
 //! use redsync::blocking::Redsync;
@@ -30,10 +30,10 @@ mod reentrant;
 mod semaphore;
 
 use std::convert::Infallible;
-use std::fmt;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{fmt, mem, process};
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -580,6 +580,8 @@ struct RuntimeThread {
     handle: Handle,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
+    /// The process that has the thread. `fork` does not copy it.
+    process: u32,
 }
 
 impl RuntimeThread {
@@ -616,6 +618,7 @@ impl RuntimeThread {
             handle,
             stop: Some(stop),
             thread: Some(thread),
+            process: process::id(),
         })
     }
 
@@ -632,6 +635,11 @@ impl RuntimeThread {
         &self,
         future: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
+        if self.process != process::id() {
+            let reason = "this client is from before a fork, which does not copy its thread; build a new one in the child";
+            return Err(Error::runtime(reason));
+        }
+
         let is_own_thread = self
             .thread
             .as_ref()
@@ -661,6 +669,10 @@ impl RuntimeThread {
 
 impl Drop for RuntimeThread {
     fn drop(&mut self) {
+        if self.process != process::id() {
+            // Both would touch the parent's thread, whose mutexes may stay locked in this process.
+            mem::forget((self.stop.take(), self.thread.take()));
+        }
         drop(self.stop.take());
 
         // The thread cannot join itself.

@@ -531,3 +531,30 @@ fn a_thread_counts_the_taken_permits_of_a_semaphore() {
         2
     );
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+#[expect(unsafe_code, reason = "this tests a fork")]
+fn a_client_that_a_fork_has_copied_fails_and_can_be_dropped() {
+    // SAFETY: these are the signatures of POSIX. The C library keeps its allocator usable in a child.
+    unsafe extern "C" {
+        safe fn fork() -> i32;
+        safe fn alarm(seconds: u32) -> u32;
+        safe fn waitpid(child: i32, status: &mut i32, options: i32) -> i32;
+        safe fn _exit(code: i32) -> !;
+    }
+    let locks = redsync::blocking::Redsync::connect(["memory:"]).unwrap();
+
+    let child = fork();
+    if child == 0 {
+        alarm(20);
+        let error = locks.inspect("name").err().map(|it| it.to_string());
+        drop(locks);
+        _exit(i32::from(!error.is_some_and(|it| it.contains("fork"))));
+    }
+
+    let mut status = -1;
+    waitpid(child, &mut status, 0);
+    assert_eq!(status, 0);
+    locks.mutex("name").run(|_| ()).unwrap();
+}
