@@ -67,6 +67,7 @@ fn a_job_may_be_named_after_its_program() {
     for outcome in [
         once(&machine, &["psql", "-c", "echo ran"]),
         once(&machine, &["flush", "-c", "echo ran"]),
+        once(&machine, &["prices/fish", "-c", "echo ran"]),
         once(&machine, &["--", "node1", "-c", "echo ran"]),
         once(&machine, &["sh", "--", "sh", "-c", "echo ran"]),
         machine.redsync(["run", "sh", "-c", "echo ran"]),

@@ -359,3 +359,60 @@ fn another_program_s_database_is_refused_unless_it_is_a_store_already() {
     sh(&foreign, run).exits(73);
     sh(&shared, run).exits(0);
 }
+
+#[test]
+fn a_version_in_a_name_is_no_date() {
+    let machine = Machine::new();
+    sh(
+        &machine,
+        "REDSYNC_NODES=$file $redsync run image-22.04 true",
+    )
+    .exits(0);
+
+    sh(&machine, "$redsync run image-24.10 true").exits(0);
+}
+
+#[test]
+fn a_variable_is_refused_only_if_its_option_would_change_this_call_s_lock() {
+    let call = |line: &str| {
+        sh(
+            &Machine::new(),
+            &format!("REDSYNC_NODES_FILE=none {line} job true"),
+        )
+    };
+    for innocent in [
+        "REDSYNC_WAIT=10m $redsync run --try",
+        "REDSYNC_TRY=1 $redsync run -w5s",
+        "REDSYNC_EVERY=1h $redsync once --schedule @yearly",
+        "REDSYNC_QUIET=1 $redsync run",
+    ] {
+        call(innocent).exits(0);
+    }
+
+    let refused = call("REDSYNC_WAIT=10m $redsync run --json");
+    assert_eq!(refused.stderr_json()["refusal"], "ignored_variable");
+}
+
+#[test]
+fn a_path_or_a_value_stays_text_in_a_message() {
+    let machine = Machine::new();
+    fs::write(machine.path("a\x1b[31m"), "sqlite:node.db\n").unwrap();
+    fs::write(machine.path("$(my key)"), b"0\x03\x02\x01\x03").unwrap();
+
+    let doctor = finish(
+        machine
+            .command(["doctor"])
+            .env("REDSYNC_NODES_FILE", "a\x1b[31m"),
+    );
+    doctor.stdout_has(r"a\u{1b}[31m");
+    doctor.stdout_lacks("\x1b");
+    let node = "rediss://127.0.0.1:1?ca=$(my%20key)";
+    machine
+        .redsync(["run", "--node", node, "job", "true"])
+        .stderr_has("-in '$(my key)' -out");
+    for option in [&["-wa\nsecond"][..], &["--expiry", "a\nsecond=1"]] {
+        machine
+            .redsync([&["run"], option, &["job", "true"]].concat())
+            .stderr_lacks("\nsecond");
+    }
+}

@@ -6,6 +6,7 @@
 
 pub mod duration;
 mod message;
+pub mod shell;
 mod topic;
 
 use alloc::format;

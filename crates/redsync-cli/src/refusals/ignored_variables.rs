@@ -79,8 +79,8 @@ fn meant_variable(name: &str, value: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns the option of `subcommand` that `word` names, unless this call has that option, or
-/// `value` turns it off.
+/// Returns the option of `subcommand` that `word` names, if it would change the lock, and this call could have
+/// it but lacks it.
 fn missing_option(word: &str, value: &str, subcommand: &str) -> Option<String> {
     let word = word.to_ascii_lowercase().replace('_', "-");
     // REDSYNC_COMMAND and REDSYNC_VERSION describe the program itself.
@@ -96,8 +96,12 @@ fn missing_option(word: &str, value: &str, subcommand: &str) -> Option<String> {
     let definition = cli.find_subcommand(subcommand)?;
     let mut options = definition.get_arguments();
     let option = options.find(|option| option.get_long().is_some_and(is_meant))?;
+    let long = option.get_long()?;
     let is_off =
         !option.get_action().takes_values() && ["0", "false", "no", "off"].contains(&value);
+    if is_off || ONLY_OUTPUT.contains(&long) {
+        return None;
+    }
 
     let call = cli.clone().try_get_matches().ok()?;
     let (_, call) = call.subcommand()?;
@@ -105,10 +109,20 @@ fn missing_option(word: &str, value: &str, subcommand: &str) -> Option<String> {
         let id = option.get_id().as_str();
         call.try_contains_id(id).is_ok() && call.value_source(id) == Some(ValueSource::CommandLine)
     };
-    option
-        .get_long()
-        .filter(|_| !is_off && !is_given(option))
-        .map(str::to_owned)
+    let excludes = |one: &Arg, other: &Arg| definition.get_arg_conflicts_with(one).contains(&other);
+    let is_in_place = |given: &Arg| {
+        let mut choices = definition
+            .get_groups()
+            .filter(|group| group.is_required_set());
+        let is_alternative = choices.any(|group| {
+            [given, option]
+                .iter()
+                .all(|it| group.get_args().any(|id| id == it.get_id()))
+        });
+        given == option || is_alternative || excludes(given, option) || excludes(option, given)
+    };
+    let mut given = definition.get_arguments().filter(|it| is_given(it));
+    (!given.any(is_in_place)).then(|| long.to_owned())
 }
 
 /// Returns true if `value` is an argument of this call, or the value of a variable that it reads.
@@ -131,6 +145,16 @@ fn read_by_redsync() -> impl Iterator<Item = &'static str> {
 }
 
 const START: &str = "REDSYNC_";
+
+/// The options that change only what a call prints, or its exit code.
+const ONLY_OUTPUT: [&str; 6] = [
+    "conflict-exit-code",
+    "help",
+    "json",
+    "quiet",
+    "skipped",
+    "verbose",
+];
 
 /// The variables that redsync sets for a command, and that resemble an option.
 const SET_BY_REDSYNC: [&str; 2] = ["REDSYNC_SLOT", "REDSYNC_SCHEDULED"];

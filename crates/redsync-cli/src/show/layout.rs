@@ -9,6 +9,7 @@ use anstream::stream::RawStream;
 use anstream::{AutoStream, ColorChoice};
 use anstyle::{AnsiColor, Style};
 use redsync::redis::Severity;
+use redsync_proto::words::clean;
 use terminal_size::{Width, terminal_size_of};
 
 use crate::text::wrapping::wrap;
@@ -71,9 +72,11 @@ impl Layout {
     }
 
     fn wrapped(self, text: &str, start: usize, indent: usize) -> String {
+        // A path may have characters that would change the terminal.
+        let text = clean(text, usize::MAX);
         match self.width {
-            Some(width) => wrap(text, start, indent, width),
-            None => text.to_owned(),
+            Some(width) => wrap(&text, start, indent, width),
+            None => text,
         }
     }
 }

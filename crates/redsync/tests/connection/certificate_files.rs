@@ -68,6 +68,24 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
             text.replace("\n-----BEGIN", " -----BEGIN"),
         ),
         (
+            "joined by a tab",
+            text.replace("\n-----BEGIN", "\t-----BEGIN"),
+        ),
+        (
+            "joined by a semicolon",
+            text.replace("\n-----BEGIN", ";-----BEGIN"),
+        ),
+        (
+            "after a title without a line end",
+            text.replace("-----BEGIN", "# Ours-----BEGIN"),
+        ),
+        (
+            "after sections that are commented out",
+            format!(
+                "# -----BEGIN CERTIFICATE-----\nold\n;-----BEGIN CERTIFICATE-----\n;old\n{text}"
+            ),
+        ),
+        (
             "appended files with byte order marks",
             text.replace("-----BEGIN", "\u{feff}-----BEGIN"),
         ),

@@ -9,6 +9,7 @@ use encoding_rs::UTF_8;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::protocol::words::shell::for_shell;
 use crate::protocol::words::{Message, UNKNOWN_ENCODING, is_blank};
 
 /// A file's name and its content.
@@ -94,8 +95,10 @@ impl Pem {
         PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
             let path = &self.path;
             if text.contains("ENCRYPTED") {
-                Message::new(format!("{path} holds an encrypted key"))
-                    .with_fix(format!("decrypt it: openssl pkey -in {path} -out FILE"))
+                Message::new(format!("{path} holds an encrypted key")).with_fix(format!(
+                    "decrypt it: openssl pkey -in {} -out FILE",
+                    for_shell(path)
+                ))
             } else {
                 self.unusable("private key", &error)
             }
@@ -124,7 +127,8 @@ impl Pem {
                 "{path} holds no {wanted} in PEM form, but a key or a PKCS #12 archive"
             ))
             .with_fix(format!(
-                "convert an archive: openssl pkcs12 -in {path} -out FILE -nodes"
+                "convert an archive: openssl pkcs12 -in {} -out FILE -nodes",
+                for_shell(path)
             ))
         } else if text.contains(['\0', char::REPLACEMENT_CHARACTER]) {
             format!("{path} holds no {wanted} in DER form, and is {UNKNOWN_ENCODING}").into()
@@ -146,19 +150,35 @@ impl Pem {
         *first == tag
     }
 
-    /// Decodes the file, and puts each `BEGIN` at the start of a line. rustls would silently skip a
-    /// section that is indented, or that begins on the line where another ends.
+    /// Decodes the file, and puts each `BEGIN` outside a comment at the start of a line. rustls would silently
+    /// skip a section that begins anywhere else.
     fn text(&self) -> String {
         let (text, ..) = UTF_8.decode(&self.content);
         let text = text.replace('\u{feff}', "");
-        let text = text.replace("----- -----BEGIN", "----------BEGIN");
-        let text = text.replace("----------BEGIN", "-----\n-----BEGIN");
-        let lines: Vec<&str> = text
-            .lines()
-            .map(|line| line.trim_matches(is_blank))
-            .collect();
-        lines.join("\n")
+        let lines = text
+            .split(['\r', '\n'])
+            .map(|line| line.trim_matches(is_blank));
+        let mut lines = lines.filter(|line| !line.is_empty()).peekable();
+
+        let mut kept = Vec::new();
+        while let Some(line) = lines.next() {
+            match line.rfind("-----BEGIN ") {
+                Some(at) if at > 0 && !is_comment(line.split_at(at), lines.peek().copied()) => {
+                    kept.extend([&line[..at], &line[at..]]);
+                }
+                _ => kept.push(line),
+            }
+        }
+        kept.join("\n")
     }
+}
+
+/// Returns true if a `BEGIN` is commented out, or only mentioned. A real one ends its line, and the `next` line
+/// has data.
+fn is_comment((before, begin): (&str, &str), next: Option<&str>) -> bool {
+    let is_mark = before.chars().all(|c| c == '#' || is_blank(c));
+    let is_mention = !begin.ends_with("-----") && !before.ends_with("-----");
+    is_mark || is_mention || next.is_some_and(|next| next.starts_with(['#', ';', '/', '-']))
 }
 
 /// DER tags.
