@@ -50,7 +50,7 @@ exceptions! {
         "grants no new lock until the others have expired",
         Case::loses_all_data;
     RESTARTS_LEAVE_JOBS_IN_DOUBT: "docs/reference/scheduled-jobs.md",
-        "redsync then cannot tell whether the job has run",
+        "such a caller knows that the run is",
         |case| case.kind == Kind::Once && case.loses_all_data();
     CALLS_WAIT_FOR_ALL_NODES: "crates/redsync/src/options.rs",
         "If off, a call waits for every node, up to its timeout.",
