@@ -44,6 +44,7 @@ fn print_leases(page: &mut Page) {
     page.check("lock-and-extend", &locked);
     page.check("lock-and-extend", &extended.json());
     page.check_stderr(&refused.stderr);
+    page.check_stderr(&machine.redsync(["lock", "--json", "deploy "]).stderr);
     page.check("unlock-and-ask", &unlocked.json());
 }
 

@@ -396,7 +396,11 @@ fn a_variable_is_refused_only_if_its_option_would_change_this_call_s_lock() {
 #[test]
 fn a_path_or_a_value_stays_text_in_a_message() {
     let machine = Machine::new();
-    fs::write(machine.path("a\x1b[31m"), "sqlite:node.db\n").unwrap();
+    fs::write(
+        machine.path("a\x1b[31m"),
+        format!("sqlite://{}", machine.path("node.db").display()),
+    )
+    .unwrap();
     fs::write(machine.path("$(my key)"), b"0\x03\x02\x01\x03").unwrap();
 
     let doctor = finish(

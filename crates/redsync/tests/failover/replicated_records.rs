@@ -28,7 +28,7 @@ fn payments(redsync: &Redsync) -> [Once; 2] {
 }
 
 fn has_record(server: &RedisServer) -> bool {
-    let is_record = |key: &String| key.contains(":done:") && !key.starts_with('{');
+    let is_record = |key: &String| key.contains(":done:") && !key.contains(":redsync");
     let mut records = server.keys().into_iter().filter(is_record);
     records.any(|key| key.ends_with(|c: char| c.is_ascii_digit()))
 }

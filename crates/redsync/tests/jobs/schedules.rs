@@ -463,7 +463,7 @@ async fn a_record_has_its_zone_s_offsets_at_its_time_and_at_the_next() {
     let client = calendar.client(&calendar.nodes(1));
     let job = client.once_at("job", "TZ=Europe/Berlin 0 0 1 1,7 *");
 
-    runs(&job).await;
+    job.run(ready(Ok::<_, ()>(()))).await.unwrap();
 
     let record = job.last_run().await.unwrap().unwrap().holder;
     assert!(record.payload().unwrap().ends_with(" zone=3600,7200"));
