@@ -266,3 +266,25 @@ fn the_short_help_says_that_an_outage_ends_the_default_wait_early() {
     help.stdout_has("[default: until next due, 8s in an outage]");
     help.stdout_has("unless renewed [default: 8s]");
 }
+
+#[test]
+fn a_record_has_the_machine_s_offsets_from_utc_unless_the_schedule_names_a_zone() {
+    let machine = Machine::new();
+    for (job, schedule, has_offsets) in [
+        ("local", "@yearly", true),
+        ("named", "TZ=UTC @yearly", false),
+    ] {
+        let mut once = machine.command(["once", "--schedule", schedule, job, "true"]);
+        crate::support::finish(once.env("TZ", "Asia/Tokyo")).exits(0);
+
+        let record = machine
+            .redsync(["status", "--json", &format!("{job}:done:at:0")])
+            .json();
+        let payload = record["payload"].as_str().unwrap();
+        assert_eq!(
+            payload.ends_with(" zone=32400,32400"),
+            has_offsets,
+            "{payload}"
+        );
+    }
+}

@@ -25,7 +25,8 @@ pub struct ScheduledTime {
     pub until: u64,
     /// A hash of the schedule's text.
     pub schedule: u32,
-    /// The time zone's offsets from UTC at `time` and at `until`, in seconds. The records of 0.2.0 have none.
+    /// The time zone's offsets from UTC at `time` and at `until`, in seconds. `None` if the schedule names its zone, or if
+    /// 0.2.0 has written the record.
     pub offsets: Option<[i32; 2]>,
 }
 

@@ -456,15 +456,3 @@ async fn a_new_job_for_one_day_of_the_month_makes_up_its_time_under_two_spelling
 
     assert_eq!(hours, [27.0 * 24.0]);
 }
-
-#[tokio::test(start_paused = true)]
-async fn a_record_has_its_zone_s_offsets_at_its_time_and_at_the_next() {
-    let calendar = Calendar::new();
-    let client = calendar.client(&calendar.nodes(1));
-    let job = client.once_at("job", "TZ=Europe/Berlin 0 0 1 1,7 *");
-
-    job.run(ready(Ok::<_, ()>(()))).await.unwrap();
-
-    let record = job.last_run().await.unwrap().unwrap().holder;
-    assert!(record.payload().unwrap().ends_with(" zone=3600,7200"));
-}
