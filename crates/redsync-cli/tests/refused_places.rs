@@ -401,7 +401,7 @@ fn a_path_or_a_value_stays_text_in_a_message() {
         format!("sqlite://{}", machine.path("node.db").display()),
     )
     .unwrap();
-    fs::write(machine.path("$(my key)"), b"0\x03\x02\x01\x03").unwrap();
+    fs::write(machine.path("my key;x"), b"0\x03\x02\x01\x03").unwrap();
 
     let doctor = finish(
         machine
@@ -410,10 +410,10 @@ fn a_path_or_a_value_stays_text_in_a_message() {
     );
     doctor.stdout_has(r"a\u{1b}[31m");
     doctor.stdout_lacks("\x1b");
-    let node = "rediss://127.0.0.1:1?ca=$(my%20key)";
+    let node = "rediss://127.0.0.1:1?ca=my%20key%3Bx";
     machine
         .redsync(["run", "--node", node, "job", "true"])
-        .stderr_has("-in '$(my key)' -out");
+        .stderr_has("-in 'my key;x' -out");
     for option in [&["-wa\nsecond"][..], &["--expiry", "a\nsecond=1"]] {
         machine
             .redsync([&["run"], option, &["job", "true"]].concat())

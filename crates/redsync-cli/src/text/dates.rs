@@ -43,22 +43,21 @@ fn is_day(pair: &[&str], near: Option<Date>) -> bool {
 /// Returns true for a year, for a date without separators that a time may follow, and for a Unix time.
 fn is_whole_date(number: &str, today: Date) -> bool {
     let is_about_now = |year: i16| (year - today.year()).abs() <= 1;
-    match number.len() {
-        4 => number.parse().is_ok_and(is_about_now),
-        6 => {
-            let month = format!("{number}01");
-            parses(number, &["%y%m%d", "%d%m%y", "%m%d%y"])
-                .chain(parses(&month, &["%Y%m%d"]))
-                .any(|day| is_about_now(day.year()))
-        }
-        8.. => {
-            let seconds = number.get(..10).and_then(|digits| digits.parse().ok());
-            let day = seconds.map(|it| date(1970, 1, 1).saturating_add(Duration::from_secs(it)));
-            parses(&number[..8], &["%Y%m%d", "%d%m%Y", "%m%d%Y"]).any(is_recent)
-                || day.is_some_and(|day| is_about_now(day.year()))
-        }
-        _ => false,
+    let begins_with_year = number
+        .get(..4)
+        .and_then(|it| it.parse().ok())
+        .is_some_and(is_about_now);
+    if number.len() < 6 {
+        return number.len() == 4 && begins_with_year;
     }
+
+    let short = parses(&number[..6], &["%y%m%d", "%d%m%y", "%m%d%y"]);
+    let seconds = number.get(..10).and_then(|digits| digits.parse().ok());
+    let unix = seconds.map(|it| date(1970, 1, 1).saturating_add(Duration::from_secs(it)));
+    let long = number.get(..8).unwrap_or_default();
+    begins_with_year
+        || short.chain(unix).any(|day| is_about_now(day.year()))
+        || parses(long, &["%Y%m%d", "%d%m%Y", "%m%d%Y"]).any(is_recent)
 }
 
 fn parses<'a>(digits: &'a str, formats: &'a [&str]) -> impl Iterator<Item = Date> + 'a {
@@ -89,6 +88,8 @@ mod tests {
             "etl-2019-03-01",
             "etl-01.03.2019",
             "261231",
+            "2612310230",
+            "2026365",
             "202612",
             "20261231T0230",
             "202612310230",

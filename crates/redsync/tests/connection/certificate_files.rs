@@ -82,7 +82,7 @@ fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
         (
             "after sections that are commented out",
             format!(
-                "# -----BEGIN CERTIFICATE-----\nold\n;-----BEGIN CERTIFICATE-----\n;old\n{text}"
+                "# -----BEGIN CERTIFICATE-----\nold\n;-----BEGIN CERTIFICATE-----\n;old\nREM -----BEGIN CERTIFICATE-----\nREM old\n{text}# ends with -----BEGIN CERTIFICATE-----"
             ),
         ),
         (

@@ -163,7 +163,7 @@ impl Pem {
         let mut kept = Vec::new();
         while let Some(line) = lines.next() {
             match line.rfind("-----BEGIN ") {
-                Some(at) if at > 0 && !is_comment(line.split_at(at), lines.peek().copied()) => {
+                Some(at) if at > 0 && begins_section(&line[..at], lines.peek().copied()) => {
                     kept.extend([&line[..at], &line[at..]]);
                 }
                 _ => kept.push(line),
@@ -173,12 +173,12 @@ impl Pem {
     }
 }
 
-/// Returns true if a `BEGIN` is commented out, or only mentioned. A real one ends its line, and the `next` line
-/// has data.
-fn is_comment((before, begin): (&str, &str), next: Option<&str>) -> bool {
-    let is_mark = before.chars().all(|c| c == '#' || is_blank(c));
-    let is_mention = !begin.ends_with("-----") && !before.ends_with("-----");
-    is_mark || is_mention || next.is_some_and(|next| next.starts_with(['#', ';', '/', '-']))
+/// Returns false if a `BEGIN` is commented out, or only mentioned. `before` precedes it on its line.
+fn begins_section(before: &str, next_line: Option<&str>) -> bool {
+    let is_commented_out = before.chars().all(|c| c == '#' || is_blank(c));
+    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
+    let is_data = |line: &str| line.len() >= 32 && line.bytes().all(is_base64);
+    before.ends_with("-----") || !is_commented_out && next_line.is_some_and(is_data)
 }
 
 /// DER tags.
