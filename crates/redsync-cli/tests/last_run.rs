@@ -108,3 +108,38 @@ fn a_recorded_copy_opens() {
     skipped.stdout_is("");
     skipped.stderr_has("due again in 22 h");
 }
+
+#[test]
+fn removing_the_record_makes_the_job_due_after_a_restart_with_data() {
+    let server = RedisServer::builder().persistent().start();
+    let machine = Machine::with_nodes([&server]);
+    pay(&machine, CADENCES[0]);
+    // The run was a minute ago, by the copy.
+    let mut copy = fs::read(machine.path(COPY)).unwrap();
+    let fields = copy.len() - 24;
+    for field in copy[fields..].as_chunks_mut::<8>().0 {
+        *field = (u64::from_le_bytes(*field) - 60_000).to_le_bytes();
+    }
+    fs::write(machine.path(COPY), copy).unwrap();
+    server.restart();
+
+    let record = server
+        .keys()
+        .into_iter()
+        .find(|key| key.starts_with("job:done:"));
+    server.command(&["DEL", &record.unwrap()]);
+
+    once(&machine, CADENCES[0], &["--at-most-once"]).stdout_is("ran\n");
+}
+
+#[test]
+fn a_run_by_hand_hides_no_flush_from_a_scheduled_job() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    pay(&machine, CADENCES[1]);
+
+    server.command(&["FLUSHALL"]);
+    machine.redsync(["run", "job", "true"]).exits(0);
+
+    once(&machine, CADENCES[1], &["--at-most-once"]).stderr_has("remembers");
+}

@@ -3,11 +3,12 @@
 //! The copy counts only if the nodes have lost data since they last showed the record. So an operator who
 //! removes the record still makes the job due.
 
+use std::cell::Cell;
 use std::time::Duration;
 
-use redsync::Once;
-use redsync::inspect::{JobAttempt, JobOutcome, LastRun, NodeReport};
-use redsync_proto::Period;
+use redsync::inspect::{JobAttempt, JobOutcome, LastRun, NodeReport, has_room_for_notes};
+use redsync::{LockName, Once};
+use redsync_proto::{Period, ScheduledTime};
 
 use crate::cli::OnceArgs;
 use crate::show::time::now_in_millis;
@@ -24,6 +25,8 @@ pub(crate) struct LastRunCopy<'a> {
     key: String,
     /// When this call arrived.
     arrival: Duration,
+    /// True once a majority has shown whether it has lost the record.
+    is_settled: Cell<bool>,
 }
 
 /// What is stored: three little-endian counts of milliseconds since 1970.
@@ -35,6 +38,16 @@ struct Run {
     seen: Duration,
     /// The latest call, which decides whether a job with a period is called often.
     called: Duration,
+}
+
+/// What the notes for `redsync jobs` say of a run.
+#[derive(Clone, Copy)]
+enum Notes {
+    /// They have its outcome. That is stored after its record, which the nodes therefore had.
+    Outcome,
+    /// The nodes do not know the job.
+    Missing,
+    Unknown,
 }
 
 impl<'a> LastRunCopy<'a> {
@@ -58,6 +71,7 @@ impl<'a> LastRunCopy<'a> {
                 client.addresses().join(",")
             ),
             arrival: now(),
+            is_settled: Cell::new(false),
         })
     }
 
@@ -79,13 +93,13 @@ impl<'a> LastRunCopy<'a> {
 
     /// Returns how long until the job is due, if this call must skip it although the nodes have no record. It
     /// sends requests only if the job is not due by the copy.
-    pub(crate) async fn forgotten_run(&self) -> Option<Duration> {
+    pub(crate) async fn forgotten_run(&self, has_lock: bool) -> Option<Duration> {
         if self.args.unknown == Some(true) {
             return None;
         }
         let run = self.read()?;
         let due_in = self.due_in(run)?;
-        if !self.have_nodes_lost_data(run).await || self.have_nodes_outcome(run).await {
+        if self.is_settled.get() || !self.have_nodes_lost(run, has_lock).await {
             return None;
         }
 
@@ -107,34 +121,61 @@ impl<'a> LastRunCopy<'a> {
         Some(period.wait(ago, true)).filter(|_| !period.wait(ago, is_called).is_zero())
     }
 
-    /// Returns true if so many nodes have restarted, failed over or been emptied that no majority is left.
-    async fn have_nodes_lost_data(&self, run: Run) -> bool {
+    /// Returns true if the nodes have lost the record of `run`, and false if somebody has removed it.
+    async fn have_nodes_lost(&self, run: Run, has_lock: bool) -> bool {
         let Ok(inspection) = self.client.redsync.inspect(&self.args.run.name).await else {
             return false;
         };
+        let answered = || inspection.nodes().iter().filter(|node| node.answer.is_ok());
+        self.is_settled
+            .set(answered().count() >= self.client.majority());
+
+        let notes = self.notes_on(run).await;
+        // The run has raised the lock's fence counter to its time. This call's own lock does so too.
+        let has_counter = !self.args.run.acquire.no_fence && !has_lock;
         let unseen = now().saturating_sub(run.seen + UPTIME_ROUNDING);
-        // Each run leaves a fence counter, which outlasts its lock.
-        let had_counter = !self.args.run.acquire.no_fence;
-        let has_lost_data = |node: &&NodeReport| {
-            // Tests empty their server, and expect the job to run again.
-            let counts = node.answer.is_ok() && (self.args.at_most_once || !node.is_spared());
-            counts && (node.is_younger_than(unseen) || had_counter && node.fence.is_none())
+        let has_lost = |node: &NodeReport| {
+            let counter = node
+                .fence
+                .map(|fence| Duration::from_micros(fence.as_u64()));
+            match notes {
+                Notes::Outcome => false,
+                Notes::Missing => true,
+                Notes::Unknown if has_counter && self.args.every.is_some() => {
+                    counter.is_none_or(|counter| counter + ScheduledTime::TOLERANCE < run.began)
+                }
+                Notes::Unknown => node.is_younger_than(unseen) || has_counter && counter.is_none(),
+            }
         };
-        inspection.nodes().iter().filter(has_lost_data).count() > self.client.tolerated()
+
+        // Tests empty their server, and expect the job to run again.
+        let counted = answered().filter(|node| self.args.at_most_once || !node.is_spared());
+        counted.filter(|node| has_lost(node)).count() > self.client.tolerated()
     }
 
-    /// Returns true if the nodes know how `run` ended. That is stored after its record, which they therefore had.
-    async fn have_nodes_outcome(&self, run: Run) -> bool {
-        let Ok(Some(job)) = self.client.redsync.job(&self.args.run.name).await else {
-            return false;
+    async fn notes_on(&self, run: Run) -> Notes {
+        let name = &self.args.run.name;
+        let has_room = |job: LockName| has_room_for_notes(&job, &self.client.prefix);
+        if self.args.every.is_some() || !LockName::new(name).is_ok_and(has_room) {
+            return Notes::Unknown;
+        }
+        let job = match self.client.redsync.job(name).await {
+            Ok(Some(job)) => job,
+            Ok(None) if matches!(self.job.has_trace().await, Ok(false)) => return Notes::Missing,
+            _ => return Notes::Unknown,
         };
+
         let follows_record = |attempt: &JobAttempt| match attempt.outcome {
             JobOutcome::Succeeded => true,
             JobOutcome::Failed => self.args.at_most_once,
             _ => false,
         };
         let mut attempts = job.last_success.iter().chain(&job.last_failure);
-        attempts.any(|attempt| attempt.scheduled == run.began && follows_record(attempt))
+        if attempts.any(|attempt| attempt.scheduled == run.began && follows_record(attempt)) {
+            Notes::Outcome
+        } else {
+            Notes::Unknown
+        }
     }
 
     fn period(&self) -> Option<Period> {

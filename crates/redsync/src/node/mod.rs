@@ -87,6 +87,9 @@ use crate::protocol::{LockName, Token};
 #[cfg(any(feature = "redis", feature = "sqlite"))]
 pub(crate) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
 
+/// How long a node waits for its replicas in one call of [`Node::replicate`].
+pub(crate) const REPLICATION_TIME: Duration = Duration::from_secs(2);
+
 /// If a timer fires later than this, the process has stalled.
 pub(crate) const STALL: Duration = Duration::from_millis(50);
 
@@ -314,7 +317,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     }
 
     /// Returns a future that succeeds once the connected replicas have the lease `name`, which the node has
-    /// just granted. It may fail after a short wait, and the client then calls again. `None` if the node
+    /// just granted. It fails after 2 s at most, and the client then calls again. `None` if the node
     /// knows of no replicas, which is the default.
     fn replicate<'a>(&'a self, name: &'a LockName) -> Option<Answer<'a, ()>> {
         self.inner()?.replicate(name)

@@ -120,3 +120,32 @@ async fn a_record_that_is_flushed_during_the_work_is_back_before_the_release() {
         assert!(has_record(&server), "{outcome:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_is_cancelled_while_it_waits_for_a_replica_leaves_the_job_due() {
+    let (primary, replica) = with_replica(RedisServer::start());
+    let redsync = client_for([primary.url()]);
+    let [job, _] = payments(&redsync);
+    replica.pause();
+    let turn = tokio::spawn(job.begin());
+    wait_until("it waits", DEADLINE, || primary.command_count("wait") > 0);
+
+    turn.abort();
+
+    wait_until("the record is gone", DEADLINE, || !has_record(&primary));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_distant_replica_confirms_the_record() {
+    let primary = RedisServer::start();
+    let link = Proxy::before(&primary);
+    let replica = RedisServer::start();
+    replica.command(&["REPLICAOF", "127.0.0.1", &link.port().to_string()]);
+    wait_until("the replica follows", DEADLINE, || {
+        primary.info("replication").contains("state=online")
+    });
+    link.delay(ms(600));
+    let [job, _] = payments(&client_for([primary.url()]));
+
+    assert!(job.wait(DEADLINE).begin().await.unwrap().is_some());
+}

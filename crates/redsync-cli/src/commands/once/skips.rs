@@ -77,8 +77,8 @@ impl Skips<'_> {
     }
 
     /// Skips the job if only this machine remembers its run.
-    pub(super) async fn by_copy(&self) -> Option<Exit> {
-        let due_in = self.copy?.forgotten_run().await?;
+    pub(super) async fn by_copy(&self, has_lock: bool) -> Option<Exit> {
+        let due_in = self.copy?.forgotten_run(has_lock).await?;
         let message = format!(
             "{:?} is skipped, because this machine remembers its run, which the nodes seem to have lost; it is due \
              again in {}, or now with --unknown run",

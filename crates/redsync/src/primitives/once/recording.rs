@@ -12,7 +12,7 @@ use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
 use crate::lock::lost::LostSignal;
 use crate::node::fault::UNREPLICATED;
-use crate::node::{Claim, Node, NodeFault, Succession, Uptime};
+use crate::node::{Claim, Node, NodeFault, REPLICATION_TIME, Succession, Uptime};
 use crate::protocol::{Expiry, Instant, LockName, ScheduledTime};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,13 +31,11 @@ impl RunRecords {
 
     /// Writes the record of a run that has yet to start, for a caller that arrived at `began`. Waits for slow
     /// replicas until the caller's wait ends, or without a limit for one expiry. Then it removes the record, so
-    /// that the job stays due.
+    /// that the job stays due. So does a cancellation.
     pub(super) async fn write_ahead(&self, began: Instant, lost: &LostSignal) -> Result<(), Error> {
         let now = self.engine.enter_runtime()?;
-        let for_replicas = match self.config.options().wait.end(began) {
-            Some(limit) => limit.max(now + self.timeout()),
-            None => now + self.expiry(),
-        };
+        let limit = self.config.options().wait.end(began);
+        let for_replicas = limit.unwrap_or(now + self.expiry());
         let end = |error: &Error| match lost.check() {
             Err(_) => now,
             Ok(()) if lacks_replicas(error) => for_replicas,
@@ -45,10 +43,12 @@ impl RunRecords {
         };
 
         let claim = self.claim()?;
+        let mut if_cancelled = RemoveOnDrop(Some((self, &claim)));
         let written = self.write_until(&claim, began, When::BeforeWork, end).await;
         if written.as_ref().is_err_and(lacks_replicas) {
             self.remove(&claim).await;
         }
+        if_cancelled.0 = None;
         written
     }
 
@@ -99,7 +99,11 @@ impl RunRecords {
             claim.expiry = Expiry::new(period.mark_expiry(ago))?;
         }
 
-        let answers = engine.ask_all(RequestKind::Acquire, self.timeout(), |node| {
+        let timeout = match when {
+            When::BeforeWork => self.timeout() + REPLICATION_TIME,
+            When::AfterWork => self.timeout(),
+        };
+        let answers = engine.ask_all(RequestKind::Acquire, timeout, |node| {
             let (job, claim) = (self.job.clone(), claim.clone());
             async move {
                 let node = &*node;
@@ -136,7 +140,7 @@ impl RunRecords {
     }
 
     /// Removes what `claim` has written from each node that answers.
-    async fn remove(&self, claim: &Claim) {
+    fn remove(&self, claim: &Claim) -> impl Future<Output = ()> + Send + use<> {
         let rule = self.rule;
         let answers = self
             .engine
@@ -155,7 +159,18 @@ impl RunRecords {
                     Ok(())
                 }
             });
-        answers.finish().await;
+        answers.finish()
+    }
+}
+
+/// Removes the record of a run that will not start.
+struct RemoveOnDrop<'a>(Option<(&'a RunRecords, &'a Claim)>);
+
+impl Drop for RemoveOnDrop<'_> {
+    fn drop(&mut self) {
+        if let Some((records, claim)) = self.0 {
+            records.engine.tasks.run_cold(records.remove(claim));
+        }
     }
 }
 

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
-use crate::node::NodeFault;
 use crate::node::fault::UNREPLICATED;
 use crate::node::overdue::Overdue;
 use crate::node::redis::connection::exchange::{Exchange, Executing};
@@ -21,6 +20,7 @@ use crate::node::redis::dialect::faults::is_command_refusal;
 use crate::node::redis::dialect::info::synchronised_replicas;
 use crate::node::redis::dialect::keys::{Keys, marker_in_slot};
 use crate::node::redis::dialect::replies::{text, unexpected};
+use crate::node::{NodeFault, REPLICATION_TIME};
 use crate::protocol::LockName;
 
 /// Waits briefly until all connected replicas have the record `name`. Succeeds at once if the server hides its
@@ -41,7 +41,7 @@ pub(crate) async fn replicate_record(
 
     let key = Keys::new(name).replicated().concat();
     let is_elsewhere = |code: &str| code == TAKEN_OVER || DEMOTED.contains(&code);
-    match primary.replicas().wait(primary, &key, false, connected).await {
+    match primary.replicas().wait(primary, &key, false, (connected, REPLICATION_TIME)).await {
         Ok(confirmed) if confirmed < connected => Err(NodeFault::refused(
             UNREPLICATED,
             format!("only {confirmed} of its {connected} replicas have the run's record, so a failover could repeat the job"),
@@ -91,7 +91,7 @@ impl Replicas {
 
         let needed = primary.address().replicas;
         let confirmed = self
-            .wait(primary, &key, importing.is_some(), needed)
+            .wait(primary, &key, importing.is_some(), (needed, WAIT_TIMEOUT))
             .await?;
         if confirmed >= needed {
             return Ok(());
@@ -102,13 +102,13 @@ impl Replicas {
         Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
     }
 
-    /// Returns how many replicas have all writes so far, once that is `needed` or the round ends.
+    /// Returns how many replicas have all writes so far, once that is `needed`, or after `limit`.
     async fn wait(
         &self,
         primary: &ReconnectingConnection,
         key: &str,
         is_importing: bool,
-        needed: u32,
+        (needed, limit): (u32, Duration),
     ) -> Result<u32, NodeFault> {
         let Some(connection) = primary.current() else {
             return Err(NodeFault::disconnected("the connection broke"));
@@ -121,7 +121,7 @@ impl Replicas {
             // While this caller waited for its turn, another one may have given the connection up.
             match primary.current() {
                 Some(present) if Arc::ptr_eq(&present, &connection) => {
-                    self.count(key, is_importing, run_id, needed).await
+                    self.count(key, is_importing, run_id, (needed, limit)).await
                 }
                 _ => Err(NodeFault::disconnected("the connection broke")),
             }
@@ -147,7 +147,7 @@ impl Replicas {
         key: &str,
         is_importing: bool,
         run_id: &str,
-        needed: u32,
+        (needed, limit): (u32, Duration),
     ) -> Result<u32, NodeFault> {
         let write = Command::new("SET")
             .arg(key)
@@ -156,7 +156,7 @@ impl Replicas {
             .number(KEY_EXPIRY);
         let wait = Command::new("WAIT")
             .number(needed.into())
-            .number(WAIT_TIMEOUT.as_millis() as u64);
+            .number(limit.as_millis() as u64);
 
         // SAFETY RULE (protocol §10): `WAIT` covers only the writes of its own connection.
         let connection = self.server.connection().await?;
@@ -236,5 +236,5 @@ const TAKEN_OVER: &str = "FAILOVER";
 /// How long the key for `WAIT` lasts, in milliseconds.
 const KEY_EXPIRY: u64 = 100;
 
-/// The timeout of `WAIT`. Meanwhile, other leases wait for the next round.
+/// The timeout of `WAIT` for a lease. Meanwhile, other leases wait for the next round.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(250);
