@@ -1,7 +1,7 @@
 //! The baseline of a pair: redsync's commands through the bare redis crate, without tokens,
 //! deadlines or validity.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::join_all;
 use redis::aio::MultiplexedConnection;
@@ -92,6 +92,47 @@ impl BareCluster {
         let mut connection = self.connection.clone();
         for command in commands_of_pair(name, &self.release) {
             command.exec_async(&mut connection).await?;
+        }
+        Ok(())
+    }
+}
+
+/// What a blocking program would use: the redis crate's blocking connection, one for each thread and server.
+#[derive(Clone)]
+pub(crate) struct BareBlocking {
+    threads: Arc<[Mutex<Vec<redis::Connection>>]>,
+    release: Arc<str>,
+}
+
+impl BareBlocking {
+    pub(crate) fn connect(urls: &[String], threads: usize) -> redis::RedisResult<Self> {
+        let release = redis::Script::new(RELEASE);
+        let connect = |url: &String| {
+            let mut connection = redis::Client::open(url.as_str())?.get_connection()?;
+            release.load(&mut connection)?;
+            Ok(connection)
+        };
+        let of_thread = |_| {
+            urls.iter()
+                .map(connect)
+                .collect::<Result<_, _>>()
+                .map(Mutex::new)
+        };
+        Ok(Self {
+            threads: (0..threads)
+                .map(of_thread)
+                .collect::<redis::RedisResult<_>>()?,
+            release: release.get_hash().into(),
+        })
+    }
+
+    /// Sends each command of a pair to one server after the other.
+    pub(crate) fn pair(&self, thread: usize, name: &str) -> redis::RedisResult<()> {
+        let mut connections = self.threads[thread]
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        for command in commands_of_pair(name, &self.release) {
+            connections.iter_mut().try_for_each(|it| command.exec(it))?;
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use rslock::LockManager;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::bare::{Bare, BareCluster};
+use crate::bare::{Bare, BareBlocking, BareCluster};
 use crate::driver::Driver;
 use crate::load::{Load, Round, cpu_time};
 use crate::rounds::{RatioColumns, TO_GO, TO_RSLOCK};
@@ -33,6 +33,7 @@ enum Client {
     Blocking(blocking::Redsync),
     Rslock(LockManager),
     Bare(Bare),
+    BareBlocking(BareBlocking),
     BareCluster(BareCluster),
     Driver(Driver),
 }
@@ -109,6 +110,14 @@ impl Contestant {
         })
     }
 
+    /// The baseline of the blocking interface, for up to so many `threads`.
+    pub(crate) fn plain(urls: &[String], threads: usize) -> redis::RedisResult<Self> {
+        Ok(Self {
+            name: "plain connection".into(),
+            client: Client::BareBlocking(BareBlocking::connect(urls, threads)?),
+        })
+    }
+
     /// rslock and the baseline, each with its client for clusters.
     pub(crate) async fn on_cluster(members: &[String]) -> redis::RedisResult<[Self; 2]> {
         let rslock = Self {
@@ -153,7 +162,7 @@ impl Contestant {
             let names = load
                 .names_of(task)
                 .map(move |number| format!("{prefix}:{number}"));
-            self.client.clone().spawn(names, begun + load.length)
+            self.client.clone().spawn(task, names, begun + load.length)
         });
         let tasks = join_all(running).await;
         // Releases and late replies in the background count for this round, and must not slow down
@@ -195,11 +204,12 @@ impl Client {
     /// Starts a task that [repeats](Self::repeat) pairs. A blocking client gets a thread.
     fn spawn(
         self,
+        task: usize,
         names: impl Iterator<Item = String> + Send + 'static,
         end: Instant,
     ) -> JoinHandle<Vec<Outcome<Duration>>> {
-        let blocks = matches!(self, Self::Blocking(_));
-        let pairs = self.repeat(names, end);
+        let blocks = matches!(self, Self::Blocking(_) | Self::BareBlocking(_));
+        let pairs = self.repeat(task, names, end);
         match blocks {
             true => tokio::task::spawn_blocking(|| Handle::current().block_on(pairs)),
             false => tokio::spawn(pairs),
@@ -210,12 +220,13 @@ impl Client {
     /// pair.
     async fn repeat(
         self,
+        task: usize,
         names: impl Iterator<Item = String>,
         end: Instant,
     ) -> Vec<Outcome<Duration>> {
         let (mut pairs, mut begun) = (Vec::new(), Instant::now());
         for name in names {
-            let outcome = self.pair(&name).await;
+            let outcome = self.pair(task, &name).await;
             let now = Instant::now();
             pairs.push(outcome.map(|()| now - begun));
             begun = now;
@@ -226,7 +237,7 @@ impl Client {
         pairs
     }
 
-    async fn pair(&self, name: &str) -> Outcome<()> {
+    async fn pair(&self, task: usize, name: &str) -> Outcome<()> {
         match self {
             Self::Redsync(redsync) => redsync.mutex(name).lock().await?.unlock().await?,
             Self::Run(redsync) => redsync.mutex(name).run(async {}).await?,
@@ -248,6 +259,7 @@ impl Client {
                 manager.unlock(&lock).await;
             }
             Self::Bare(bare) => bare.pair(name).await?,
+            Self::BareBlocking(bare) => bare.pair(task, name)?,
             Self::BareCluster(bare) => bare.pair(name).await?,
             Self::Driver(_) => return Err("a driver has its own tasks".into()),
         }

@@ -4,6 +4,7 @@ mod bare;
 mod command;
 mod contend;
 mod contestant;
+mod cores;
 mod cost;
 mod driver;
 mod failovers;
@@ -53,6 +54,9 @@ struct Arguments {
     /// The tokio runtime of the clients; `all` chooses its own
     #[arg(long, global = true, value_enum, default_value = "multi")]
     runtime: Runtime,
+    /// Pin the clients and the servers of a comparison of pairs
+    #[arg(long, global = true, value_enum)]
+    cores: Option<cores::Cores>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -109,7 +113,7 @@ enum Runtime {
 }
 
 /// What `all` runs.
-const SHORT: [&str; 18] = [
+const SHORT: [&str; 19] = [
     // First, because it would reuse memory that other measurements have freed, and so measure too
     // little.
     "hold --guards 20000 --expiry 10 --seconds 10",
@@ -117,6 +121,7 @@ const SHORT: [&str; 18] = [
     "pairs --rounds 15 --millis 100 --runtime current",
     "pairs --rounds 9 --millis 100 --delay 1",
     "pairs --rounds 9 --millis 100 --delay 1 --runtime current",
+    "pairs --rounds 15 --millis 100 --beside plain --nodes 1 --tasks 1,2,8,64",
     "cost",
     "fenced --rounds 15 --millis 100",
     "pairs --rounds 15 --millis 100 --beside fast --nodes 1,3",
@@ -134,6 +139,9 @@ const SHORT: [&str; 18] = [
 
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments = Arguments::parse();
+    if let Some(cores) = arguments.cores {
+        cores::pin_clients(cores)?;
+    }
     let mut report = Report::new(arguments.json.as_deref())?;
     let Measurement::All = arguments.measurement else {
         return run(&arguments, &mut report);

@@ -45,8 +45,10 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Baseline {
-    /// Each interface of the library beside rslock, and the same commands through the bare redis crate
+    /// Each async interface beside rslock, and the same commands through the bare redis crate
     Floor,
+    /// The blocking interface beside the redis crate's blocking connection, one for each thread
+    Plain,
     /// Fenced locks beside unfenced locks
     Unfenced,
     /// Locks on servers that others may replace, beside locks on independent servers
@@ -84,6 +86,10 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         Baseline::Floor => (
             "pairs",
             "uncontended pairs of lock and unlock, beside rslock and the bare redis crate",
+        ),
+        Baseline::Plain => (
+            "blocking",
+            "blocking pairs, beside a plain connection for each thread",
         ),
         Baseline::Unfenced => ("fenced", "pairs with fences, beside pairs without"),
         Baseline::Independent => ("failover", "pairs with ?failover=0s, beside pairs without"),
@@ -135,10 +141,16 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
                 Contestant::run(&plain),
                 Contestant::dropped(&plain),
                 Contestant::go(urls)?,
-                Contestant::blocking(urls)?,
                 Contestant::rslock(urls),
                 Contestant::floor(urls).await?,
             ],
+            Baseline::Plain => {
+                let threads = options.tasks.iter().copied().max().unwrap_or(0);
+                vec![
+                    Contestant::blocking(urls)?,
+                    Contestant::plain(urls, threads)?,
+                ]
+            }
             Baseline::Unfenced => {
                 vec![
                     Contestant::fenced("fenced", &plain),
@@ -202,7 +214,6 @@ async fn measure_guarded(options: &Options, report: &mut Report) -> Result<(), B
             Contestant::run(&locks),
             Contestant::dropped(&locks),
             Contestant::go(urls)?,
-            Contestant::blocking(urls)?,
         ];
         if guard == Guard::Cluster {
             contestants.extend(Contestant::on_cluster(&plain).await?);

@@ -11,6 +11,7 @@ use redsync_testkit::RedisServer;
 use serde_json::{Value, json};
 
 use crate::contestant::Contestant;
+use crate::cores::pin_servers;
 use crate::load::{Load, Round, cpu_time_of};
 use crate::report::Report;
 
@@ -67,6 +68,7 @@ impl Rounds {
         tasks: usize,
         names: usize,
     ) -> Result<(), Box<dyn Error>> {
+        pin_servers(servers)?;
         let length = Duration::from_millis(self.millis);
         let mut figures = vec![Vec::new(); contestants.len()];
         let mut server_us = figures.iter().map(|_| Vec::new()).collect::<Vec<_>>();
