@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
 
 use crate::engine::state::TokenState;
@@ -18,10 +18,15 @@ use crate::sync::Mutex;
 pub(super) struct Turns {
     lock: Arc<TokenState>,
     queue: Mutex<Queue>,
-    /// Counts wakes and polls. It is odd while the call that has the turn needs a poll. It is no
-    /// time, because a waker must not call the program's clock.
-    steps: AtomicU32,
+    progress: Mutex<Progress>,
     has_warned: AtomicBool,
+}
+
+/// How far the call that has the turn has got. It has no time, because a waker must not call the program's clock.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Progress {
+    polls: u32,
+    needs_poll: bool,
 }
 
 #[derive(Default)]
@@ -42,7 +47,7 @@ impl Turns {
         Arc::new(Self {
             lock: Arc::clone(lock),
             queue: Mutex::default(),
-            steps: AtomicU32::new(0),
+            progress: Mutex::default(),
             has_warned: AtomicBool::new(false),
         })
     }
@@ -85,14 +90,13 @@ impl Turns {
     }
 
     pub(super) fn record_wake(&self) {
-        self.steps.fetch_or(1, Ordering::Relaxed);
+        self.progress.lock().needs_poll = true;
     }
 
     pub(super) fn record_poll(&self) {
-        let next_even = |steps: u32| Some((steps | 1).wrapping_add(1));
-        _ = self
-            .steps
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next_even);
+        let progress = &mut *self.progress.lock();
+        progress.polls = progress.polls.wrapping_add(1);
+        progress.needs_poll = false;
     }
 
     fn add_place(self: &Arc<Self>, queue: &mut Queue) -> Place {
@@ -112,10 +116,10 @@ impl Turns {
 
     async fn warn_of_stall(&self) -> Infallible {
         let (clock, expiry) = (&self.lock.engine.clock, self.lock.expiry().as_duration());
-        let steps = || self.steps.load(Ordering::Relaxed);
+        let progress = || *self.progress.lock();
         loop {
-            let before = steps();
-            let is_stalled = || before % 2 == 1 && steps() == before;
+            let before = progress();
+            let is_stalled = || before.needs_poll && progress() == before;
             // In two halves, so that the owner gets a poll in between if the whole task was held up.
             clock.sleep(expiry / 2).await;
             if is_stalled() {

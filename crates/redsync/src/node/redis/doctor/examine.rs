@@ -1,16 +1,12 @@
 //! Examines a server for its operator: whether it grants locks, and what may make it forget them.
-//!
-//! Nothing here takes a lock or changes a setting. A `SET … XX` on a key that never exists shows
-//! whether the server accepts writes.
 
 use std::cmp::Reverse;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::confirmations::{check_replicas, check_shards};
 use super::data_loss::{
-    finding, forgotten_jobs, hidden_replicas, lock_loss_risks, supports_restart_guard,
-    tested_ledger, unguarded_failover, unguarded_restart,
+    forgotten_jobs, hidden_replicas, lock_loss_risks, supports_restart_guard, tested_ledger,
+    unguarded_failover, unguarded_restart,
 };
 use super::failover_time::{
     Tuning, failover_pause, longest_cut_off, slow_failover, unbacked_cut_off,
@@ -20,29 +16,24 @@ use super::host_name::several_primaries;
 use super::markers::marker_notes;
 use super::members::{Member, refused_logins};
 use super::node_timeouts::NodeTimeouts;
+use super::obstacles::{find_obstacle, wrong_role};
 use super::sentinels::missing_sentinels;
 use super::successors::check_successors;
 use crate::clock::node::TimerInstant;
 use crate::clock::{Clock, SystemClock};
-use crate::node::redis::config::address::Failover;
-use crate::node::redis::connection::reconnecting::SUBSCRIBED;
-use crate::node::redis::connection::subscriptions::MAX_FAILED_SUBSCRIPTIONS;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_denied;
-use crate::node::redis::dialect::keys::Keys;
+use crate::node::redis::dialect::info;
 use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::replies::last_text;
-use crate::node::redis::dialect::{faults, info, keys, risky_settings};
-use crate::node::redis::ops::extend::extend_lease;
-use crate::node::redis::ops::permissions::{Permission, connect, missing_permissions};
-use crate::node::redis::ops::release::release_by_script;
+use crate::node::redis::ops::permissions::connect;
 use crate::node::redis::route::{Route, Shard};
 use crate::node::redis::wire::Command;
-use crate::node::{Claim, ClientId, FaultKind, IfFree, NodeFault, Remedy, Succession};
+use crate::node::{FaultKind, NodeFault, Remedy};
 use crate::protocol::words::{clean, in_words};
 use crate::protocol::{
-    Expiry, LockName, PauseMode, PauseRule, RequestTimeout, ServerRun, Token, Uptime, Withheld,
+    Expiry, LockName, PauseMode, PauseRule, RequestTimeout, ServerRun, Uptime, Withheld,
 };
 
 /// What a server says about itself, and what it means for locks: the result of
@@ -90,148 +81,259 @@ pub(crate) async fn examine(
     let name = LockName::new("redsync-doctor")
         .map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
     connect(route, Some(&name)).await?;
-    let given_max_expiry = max_expiry;
-    let max_expiry = max_expiry.unwrap_or(expiry);
     let ledger = tested_ledger(route, &name).await?;
-
     let cut_off = route
         .open_connection(&name)
         .and_then(|it| Some(it.epoch.as_ref()?.cut_off));
-
     // If the server refuses the marker script, a later check reports why.
     let uptime = match route.known_uptime(&name) {
         None => route.uptime(&name).await.ok(),
         known => known,
     };
     let (round_trip, clock_ahead_micros) = compare_clocks(route).await?;
-    let ServerReport {
-        info,
-        is_info_denied,
-        fsync,
-        replicas_needed,
-    } = read_report(|command| route.execute(command)).await?;
+    let report = read_report(|command| route.execute(command)).await?;
 
-    // Present on a plain server, unless its pause is off.
-    let run = route.single().and_then(|server| server.server_run());
-    let tuning = Tuning::of(route, &info, !replicas_needed.is_empty());
-    let mut findings = Vec::new();
-    let mut withheld_for = None;
-    let mut node_timeout = None;
-    let mut advises_restart_guard = false;
-    if let Some(wrong) = wrong_role(route, &name, &info).await? {
+    let examiner = Examiner {
+        route,
+        name: &name,
+        expiry,
+        timeout,
+        max_expiry,
+        restart_guard,
+        ledger,
+        cut_off,
+        uptime: uptime.unwrap_or(Uptime::Unknown),
+        round_trip,
+        run: route.single().and_then(|server| server.server_run()),
+        tuning: Tuning::of(route, &report.info, !report.replicas_needed.is_empty()),
+        report,
+    };
+    let results = match wrong_role(route, &name, &examiner.report.info).await? {
         // The operator has to name another server, so other findings do not matter.
-        findings.push(wrong);
-    } else {
-        // First, because a refusal may end the connection, and the server's capabilities are
-        // unknown then.
-        let permit_info =
-            is_info_denied.then(|| format!("ACL SETUSER {} +info", route.account().acl_user()));
-        let proxy_note = match &permit_info {
+        Some(wrong) => Results {
+            findings: vec![wrong],
+            ..Results::default()
+        },
+        None => examiner.check_all().await?,
+    };
+    Ok(examiner.summarise(results, clock_ahead_micros))
+}
+
+/// The clients' options, and what the server has shown before the checks.
+struct Examiner<'a> {
+    route: &'a Route,
+    name: &'a LockName,
+    expiry: Expiry,
+    timeout: RequestTimeout,
+    max_expiry: Option<Expiry>,
+    restart_guard: bool,
+    ledger: Ledger,
+    /// For how long a former primary may go on granting locks. Present with the failover guard.
+    cut_off: Option<Duration>,
+    uptime: Uptime,
+    round_trip: Duration,
+    /// Present on a plain server, unless its pause is off.
+    run: Option<ServerRun>,
+    tuning: Tuning,
+    report: ServerReport,
+}
+
+/// What the checks have found.
+#[derive(Default)]
+struct Results {
+    findings: Vec<Finding>,
+    withheld_for: Option<Duration>,
+    /// The longest `cluster-node-timeout` of a cluster's members.
+    node_timeout: Option<Duration>,
+    advises_restart_guard: bool,
+}
+
+impl Examiner<'_> {
+    /// Runs the checks. A check that takes the `earlier` findings leaves out what those have said.
+    async fn check_all(&self) -> Result<Results, NodeFault> {
+        let (route, info) = (self.route, &self.report.info);
+        // First, because a refusal may end the connection, and the server's capabilities are unknown then.
+        let proxy_note = match self.permit_info() {
             Some(command) => Some(info_denied_note(route).with_fix(command)),
-            None => note_on_proxy(route, &name, &info),
+            None => note_on_proxy(route, self.name, info),
         };
-        // Each member needs a new connection, which takes up to three round trips with TLS.
-        let limit = timeout.as_duration() * 2 + round_trip * 3;
+
+        // Each other server needs a new connection, which takes up to three round trips with TLS.
+        let limit = self.timeout.as_duration() * 2 + self.round_trip * 3;
         let (obstacle, members, sentinels, successors, primaries) = tokio::join!(
-            find_obstacle(route, &name, &info),
+            find_obstacle(route, self.name, info),
             Member::ask_all(route, limit),
             missing_sentinels(route, limit.max(LEAST_WAIT)),
-            check_successors(route, &info, limit.max(LEAST_WAIT)),
-            several_primaries(route, &info, limit.max(LEAST_WAIT))
+            check_successors(route, info, limit.max(LEAST_WAIT)),
+            several_primaries(route, info, limit.max(LEAST_WAIT))
         );
         let node_timeouts = if route.may_fail_over() {
             NodeTimeouts::of(&members)
         } else {
             NodeTimeouts::default()
         };
-        node_timeout = node_timeouts.longest();
-        findings.extend(obstacle?);
-        findings.extend(check_latency(round_trip, timeout));
+
+        let mut findings = Vec::from_iter(obstacle?);
+        findings.extend(check_latency(self.round_trip, self.timeout));
         findings.extend(proxy_note);
-
-        if !route.may_fail_over() {
-            findings.extend(unguarded_failover(route, &name, &info, run.is_some()).await);
-        }
-        match route.shards().await? {
-            Some(shards) => findings.extend(examine_primaries(route, shards, ledger).await),
-            None => findings.extend(lock_loss_risks(&info, &replicas_needed, route, ledger)),
-        }
-        findings.extend(check_replicas(
-            &info,
-            route.address().map_or(0, |it| it.replicas),
-        ));
-
-        // A note of two holders comes first, so that it is the one that names the settings.
-        let unbacked = unbacked_cut_off(route, &info, &replicas_needed, cut_off, &findings).await;
-        findings.extend(unbacked);
-        if route.may_fail_over() {
-            let (change, expiries) = (tuning.change_below(&findings), (expiry, max_expiry));
-            let slow = slow_failover(route, node_timeout, expiries, restart_guard, &change).await;
-            findings.extend(slow);
-        }
-
-        if !restart_guard && run.is_some() && supports_restart_guard(&info) {
-            findings.extend(forgotten_jobs(&info, &fsync));
-        } else if !restart_guard {
-            let risk = unguarded_restart(route, &info, &fsync);
-            advises_restart_guard =
-                risk.is_some() && (route.may_fail_over() || supports_restart_guard(&info));
-            findings.extend(risk);
-        }
-
-        let (mode, expiry) = match restart_guard {
-            true => (PauseMode::Guard, max_expiry),
-            false => (PauseMode::Default, expiry),
-        };
-        let uptime = uptime.unwrap_or(Uptime::Unknown);
-        let withheld = withheld_by(mode, (expiry, given_max_expiry), run, uptime);
-        if let Some(withheld) = withheld {
-            withheld_for = withheld.wait;
-            // If the server refuses the marker script, an earlier finding explains the unknown
-            // uptime.
-            let is_explained = findings.iter().any(|it| it.severity == Severity::Error);
-            if withheld.wait.is_some() || !is_explained {
-                findings.push(restart_finding(withheld, permit_info.as_deref()));
-            }
-        }
-        findings.extend(hidden_replicas(route, &info));
+        findings.extend(self.losses().await?);
+        findings.extend(self.rival_primary(&findings).await);
+        findings.extend(self.slow_failover(node_timeouts.longest(), &findings).await);
+        let (restart_risk, advises_restart_guard) = self.restart_risk();
+        findings.extend(restart_risk);
+        findings.extend(self.pause(&findings));
+        findings.extend(hidden_replicas(route, info));
         findings.extend(node_timeouts.differences(route.failover()));
         findings.extend(refused_logins(&members));
         findings.extend(sentinels);
         findings.extend(successors);
         findings.extend(primaries);
-    }
-    findings.sort_by_key(|finding| Reverse(finding.severity));
 
-    let details = if route.may_fail_over() && restart_guard {
-        marker_notes(route, max_expiry)
-    } else {
-        Vec::new()
-    };
-    let cut_off = cut_off.map(|cut_off| longest_cut_off(route, cut_off, node_timeout));
-    let pause = failover_pause(
-        route,
-        cut_off,
-        max_expiry,
-        restart_guard,
-        &tuning,
-        &findings,
-    );
-    Ok(Examination {
-        failover_pause: pause.as_ref().map(|(pause, _)| *pause),
-        shorter_pause: pause.and_then(|(_, advice)| advice),
-        details,
-        advises_restart_guard,
-        server: Product::from_info(&info).with_version(&info),
-        run_id: info::field(&info, "run_id")
-            .filter(|id| info::is_identity(id))
-            .map(|id| clean(id, info::SHOWN)),
-        uptime: info::parse_uptime(&info),
-        withheld_for,
-        round_trip,
-        clock_ahead_micros,
-        findings,
-    })
+        Ok(Results {
+            findings,
+            withheld_for: self.withheld().and_then(|withheld| withheld.wait),
+            node_timeout: node_timeouts.longest(),
+            advises_restart_guard,
+        })
+    }
+
+    /// Finds how a running server can lose locks, or fail to have them confirmed.
+    async fn losses(&self) -> Result<Vec<Finding>, NodeFault> {
+        let (route, report) = (self.route, &self.report);
+        let mut findings = Vec::new();
+        if !route.may_fail_over() {
+            findings.extend(
+                unguarded_failover(route, self.name, &report.info, self.run.is_some()).await,
+            );
+        }
+        match route.shards().await? {
+            Some(shards) => findings.extend(examine_primaries(route, shards, self.ledger).await),
+            None => findings.extend(lock_loss_risks(
+                &report.info,
+                &report.replicas_needed,
+                route,
+                self.ledger,
+            )),
+        }
+        let needed = route.address().map_or(0, |it| it.replicas);
+        findings.extend(check_replicas(&report.info, needed));
+        Ok(findings)
+    }
+
+    /// Finds that a former primary may go on for longer than the failover guard assumes.
+    async fn rival_primary(&self, earlier: &[Finding]) -> Option<Finding> {
+        let ServerReport {
+            info,
+            replicas_needed,
+            ..
+        } = &self.report;
+        unbacked_cut_off(self.route, info, replicas_needed, self.cut_off, earlier).await
+    }
+
+    async fn slow_failover(
+        &self,
+        node_timeout: Option<Duration>,
+        earlier: &[Finding],
+    ) -> Option<Finding> {
+        if !self.route.may_fail_over() {
+            return None;
+        }
+        let (change, expiries) = (
+            self.tuning.change_below(earlier),
+            (self.expiry, self.longest_expiry()),
+        );
+        slow_failover(
+            self.route,
+            node_timeout,
+            expiries,
+            self.restart_guard,
+            &change,
+        )
+        .await
+    }
+
+    /// Finds what a restart costs without the restart guard. Also returns true if the fix is to turn that on.
+    fn restart_risk(&self) -> (Option<Finding>, bool) {
+        let ServerReport { info, fsync, .. } = &self.report;
+        if self.restart_guard {
+            return (None, false);
+        }
+        if self.run.is_some() && supports_restart_guard(info) {
+            return (forgotten_jobs(info, fsync), false);
+        }
+        let risk = unguarded_restart(self.route, info, fsync);
+        let can_guard = self.route.may_fail_over() || supports_restart_guard(info);
+        let is_advised = risk.is_some() && can_guard;
+        (risk, is_advised)
+    }
+
+    /// Finds that the server's vote does not count.
+    fn pause(&self, earlier: &[Finding]) -> Option<Finding> {
+        let withheld = self.withheld()?;
+        // If the server refuses the marker script, that error explains the unknown uptime.
+        let is_explained = earlier.iter().any(|it| it.severity == Severity::Error);
+        (withheld.wait.is_some() || !is_explained)
+            .then(|| restart_finding(withheld, self.permit_info().as_deref()))
+    }
+
+    fn withheld(&self) -> Option<Withheld> {
+        let (mode, expiry) = match self.restart_guard {
+            true => (PauseMode::Guard, self.longest_expiry()),
+            false => (PauseMode::Default, self.expiry),
+        };
+        withheld_by(mode, (expiry, self.max_expiry), self.run, self.uptime)
+    }
+
+    fn longest_expiry(&self) -> Expiry {
+        self.max_expiry.unwrap_or(self.expiry)
+    }
+
+    /// Returns the command that permits INFO, if the user lacks that right.
+    fn permit_info(&self) -> Option<String> {
+        let user = self.route.account().acl_user();
+        self.report
+            .is_info_denied
+            .then(|| format!("ACL SETUSER {user} +info"))
+    }
+
+    fn summarise(&self, mut results: Results, clock_ahead_micros: Option<i64>) -> Examination {
+        let (route, info, longest) = (self.route, &self.report.info, self.longest_expiry());
+        results
+            .findings
+            .sort_by_key(|finding| Reverse(finding.severity));
+
+        let details = if route.may_fail_over() && self.restart_guard {
+            marker_notes(route, longest)
+        } else {
+            Vec::new()
+        };
+        let cut_off = self
+            .cut_off
+            .map(|cut_off| longest_cut_off(route, cut_off, results.node_timeout));
+        let pause = failover_pause(
+            route,
+            cut_off,
+            longest,
+            self.restart_guard,
+            &self.tuning,
+            &results.findings,
+        );
+        Examination {
+            failover_pause: pause.as_ref().map(|(pause, _)| *pause),
+            shorter_pause: pause.and_then(|(_, advice)| advice),
+            details,
+            advises_restart_guard: results.advises_restart_guard,
+            server: Product::from_info(info).with_version(info),
+            run_id: info::field(info, "run_id")
+                .filter(|id| info::is_identity(id))
+                .map(|id| clean(id, info::SHOWN)),
+            uptime: info::parse_uptime(info),
+            withheld_for: results.withheld_for,
+            round_trip: self.round_trip,
+            clock_ahead_micros,
+            findings: results.findings,
+        }
+    }
 }
 
 /// Returns the time of the fastest answer, and how far the server's clock was ahead then.
@@ -255,148 +357,6 @@ async fn compare_clocks(route: &Route) -> Result<(Duration, Option<i64>), NodeFa
         }
     }
     Ok(fastest)
-}
-
-/// Finds a replica, or a member of a cluster that shares the locks with others.
-async fn wrong_role(
-    route: &Route,
-    name: &LockName,
-    info: &str,
-) -> Result<Option<Finding>, NodeFault> {
-    let is_guard_off = route
-        .address()
-        .is_some_and(|it| it.failover == Failover::Off);
-    if let Some(replica) = risky_settings::replica(info)
-        && (!is_guard_off || info::is_read_only(info))
-    {
-        return Ok(Some(finding(Severity::Error, replica)));
-    }
-
-    let is_cluster = info::is_cluster_member(info) || route.capabilities(name, |it| it.is_cluster);
-    if !is_cluster || route.has_shards() {
-        return Ok(None);
-    }
-
-    let cluster = last_text(route.execute(Command::new("CLUSTER").arg("INFO")).await)?;
-    let has_all_slots = info::field(&cluster, "cluster_size") == Some("1")
-        && info::field(&cluster, "cluster_slots_ok") == Some("16384");
-    // A provider's proxy says that it is a cluster, and serves all slots.
-    let is_silent = info::field(&cluster, "cluster_size").is_none();
-    if has_all_slots || is_silent || serves_any_key(route, name).await {
-        return Ok(None);
-    }
-
-    let message = "it is a member of a cluster, and keeps only some of the locks";
-    let finding = Finding::new(Severity::Error, "cluster_member", message);
-    Ok(Some(
-        finding
-            .with_fix(faults::AS_CLUSTER)
-            .with_remedy(Remedy::Node),
-    ))
-}
-
-/// Returns true if keys of many slots can be read here. Envoy forwards them, although it answers as
-/// one member does.
-async fn serves_any_key(route: &Route, name: &LockName) -> bool {
-    for key in keys::spread(name, 16) {
-        if route.execute(Command::new("GET").arg(key)).await.is_err() {
-            return false;
-        }
-    }
-    true
-}
-
-/// Finds what keeps the server from granting, releasing or handing over locks.
-async fn find_obstacle(
-    route: &Route,
-    name: &LockName,
-    info: &str,
-) -> Result<Option<Finding>, NodeFault> {
-    let write = Command::new("SET")
-        .joined(&Keys::new(name).none())
-        .arg("")
-        .arg("XX");
-    match route.execute(write).await {
-        // The user's key patterns cover its real locks, and need not cover the doctor's key.
-        Err(fault) if fault.kind() == FaultKind::Refused && !is_denied(&fault) => {
-            return Ok(Some(fault.into()));
-        }
-        Err(fault) if fault.kind() != FaultKind::Refused => return Err(fault),
-        _ => {}
-    }
-
-    let (missing, wait_refusal) =
-        tokio::join!(missing_permissions(route, name), try_wait(route, name));
-    let missing = match missing {
-        Ok(missing) => missing,
-        Err(fault) if fault.kind() == FaultKind::Refused => return Ok(Some(fault.into())),
-        Err(fault) => return Err(fault),
-    };
-    let command_rule = |permission| match permission {
-        Permission::Command(verb) => Some(format!("+{verb}")),
-        Permission::Key(_) => None,
-    };
-    let mut commands: Vec<String> = missing.into_iter().filter_map(command_rule).collect();
-    match wait_refusal {
-        Some(fault) if is_denied(&fault) => commands.push("+wait".to_owned()),
-        Some(fault) => {
-            let fix = "replace replicas=N with failover=on in the URL";
-            return Ok(Some(Finding {
-                message: "it refuses WAIT, so no replica can confirm a lock".to_owned(),
-                ..Finding::from(fault).with_fix(fix)
-            }));
-        }
-        None => {}
-    }
-    if commands.is_empty() {
-        return match failing_script(route, name).await? {
-            None => push_problem(route, name, info).await,
-            failing => Ok(failing),
-        };
-    }
-
-    let (user, subject) = (route.account().acl_user(), route.account().subject());
-    let message = format!("{subject} lacks permissions to take and release locks");
-    let finding = Finding::new(Severity::Error, "permissions", message).with_remedy(Remedy::Access);
-    let fix = format!("ACL SETUSER {user} {}", commands.join(" "));
-    Ok(Some(finding.with_fix(fix)))
-}
-
-/// Returns the server's refusal of `WAIT`, if the URL has `?replicas=N`.
-async fn try_wait(route: &Route, name: &LockName) -> Option<NodeFault> {
-    if !route.needs_replicas() {
-        return None;
-    }
-
-    // It waits for no replica, so it does not block the connection.
-    let wait = Command::new("WAIT").number(0).number(1);
-    let server = route.server(name).await.ok()??;
-    server
-        .execute(wait)
-        .await
-        .err()
-        .filter(faults::is_lasting_refusal)
-}
-
-/// Runs scripts of a lock that change nothing. A server may refuse in a script what it permits
-/// otherwise.
-async fn failing_script(route: &Route, name: &LockName) -> Result<Option<Finding>, NodeFault> {
-    let token =
-        Token::from_text("@doctor").map_err(|invalid| NodeFault::nonsense(invalid.to_string()))?;
-    let claim = Claim::new(name.clone(), token, Expiry::MAX);
-
-    let released = release_by_script(route, name, &claim.token, Succession::HandOver)
-        .await
-        .map(drop);
-    let extended = extend_lease(route, &claim, IfFree::Leave).await;
-
-    match released.and(extended) {
-        // The user's key patterns need not cover the doctor's key.
-        Err(fault) if fault.kind() == FaultKind::Refused => {
-            Ok((!is_denied(&fault)).then(|| fault.into()))
-        }
-        result => result.map(|_| None),
-    }
 }
 
 /// Returns the note for a user who may not run INFO. No server can prove to be genuine then.
@@ -453,80 +413,6 @@ fn note_on_proxy(route: &Route, name: &LockName, info: &str) -> Option<Finding> 
         "it may be a proxy or a compatible server{lacks}: locks are slower under load{unseen}"
     );
     Some(Finding::new(Severity::Note, "cautious", message))
-}
-
-/// Finds what keeps the server from notifying waiters.
-async fn push_problem(
-    route: &Route,
-    name: &LockName,
-    info: &str,
-) -> Result<Option<Finding>, NodeFault> {
-    // One for the whole process, so that a program that examines its nodes often has only one
-    // subscription.
-    static CLIENT: LazyLock<ClientId> = LazyLock::new(ClientId::random);
-
-    // A proxy may close the connection at SUBSCRIBE. After two such failures, the node stops
-    // subscribing.
-    let mut subscription = route.push_channel(&CLIENT, name).await;
-    for _ in 0..MAX_FAILED_SUBSCRIPTIONS {
-        if subscription.is_err() {
-            subscription = route.push_channel(&CLIENT, name).await;
-        }
-    }
-
-    let subscription = subscription?;
-    let user = route.account().acl_user();
-    let (has_pushes, is_cluster) = route.capabilities(name, |it| (it.has_pushes, it.is_cluster));
-    let with_rules = |finding: Finding, verb| match channel_rules(info, is_cluster, verb) {
-        Some(rules) if has_pushes => finding.with_fix(format!("ACL SETUSER {user} {rules}")),
-        _ => finding,
-    };
-
-    let Some((kind, channel)) = subscription.split_at_checked(1) else {
-        let message = "waiters cannot subscribe to its messages, and poll every 50 ms instead";
-        let finding = Finding::new(Severity::Note, "no_subscription", message);
-        return Ok(Some(with_rules(finding, "subscribe")));
-    };
-
-    let publish = if kind == "S" { "SPUBLISH" } else { "PUBLISH" };
-    let message =
-        "it does not notify waiters, so they get a free lock up to a third of its expiry late";
-    let finding = Finding::new(Severity::Warning, "no_notification", message);
-    match route
-        .execute(Command::new(publish).arg(channel).arg(""))
-        .await
-    {
-        Ok(Reply::Int(1..)) => Ok(None),
-        // Waiters poll such a server, too.
-        Ok(_) if !route.capabilities(name, |capabilities| capabilities.is_genuine) => Ok(None),
-        Err(fault) if fault.code() == Some(SUBSCRIBED) => {
-            Box::pin(push_problem(route, name, info)).await
-        }
-        Err(fault) if is_denied(&fault) => Ok(Some(with_rules(finding, "publish"))),
-        Err(fault) if fault.kind() != FaultKind::Refused => Err(fault),
-        _ => Ok(Some(finding)),
-    }
-}
-
-/// Returns the ACL rules that let a user `subscribe` or `publish` to the waiters' channels. `None`
-/// if no rule helps.
-fn channel_rules(info: &str, is_cluster: bool, verb: &str) -> Option<String> {
-    let is_before =
-        |first| info::version(info, "redis_version").is_some_and(|version| version < first);
-
-    if is_cluster {
-        // Sharded Pub/Sub needs Redis 7.0.
-        if is_before([7, 0, 0]) {
-            return None;
-        }
-        return Some(format!("+s{verb} &{{*}}:redsync:redsync:grants:*"));
-    }
-
-    // Channel patterns need Redis 6.2.
-    if is_before([6, 2, 0]) {
-        return Some(format!("+{verb}"));
-    }
-    Some(format!("+{verb} &redsync:grants:*"))
 }
 
 /// One server's INFO and settings. A field is empty if the server refuses the command.
@@ -677,23 +563,6 @@ const LEAST_WAIT: Duration = Duration::from_millis(500);
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_suggested_rule_for_channels_exists_in_the_server_s_version() {
-        let rules = |version, is_cluster| {
-            channel_rules(&format!("redis_version:{version}"), is_cluster, "subscribe")
-        };
-        assert_eq!(rules("6.0.16", false).unwrap(), "+subscribe");
-        assert_eq!(
-            rules("6.2.0", false).unwrap(),
-            "+subscribe &redsync:grants:*"
-        );
-        assert_eq!(rules("6.2.14", true), None);
-        assert_eq!(
-            rules("7.0.0", true).unwrap(),
-            "+ssubscribe &{*}:redsync:redsync:grants:*"
-        );
-    }
 
     #[test]
     fn a_request_needs_time_for_several_round_trips() {

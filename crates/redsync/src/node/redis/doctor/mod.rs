@@ -1,6 +1,7 @@
 //! Implements what `redsync doctor` checks on a server.
 //!
-//! `examine` runs the checks, and reports each problem as a `Finding`. `failover_time` says what a
+//! `examine` runs the checks, and reports each problem as a `Finding`. `obstacles` finds what stops locks.
+//! `failover_time` says what a
 //! failover would cost, and `confirmations` counts the replicas that `?replicas=N` needs. `markers`
 //! guides the resharding of a cluster, and `data_loss` finds what makes a server lose locks.
 //! `members` asks all members of a cluster, and `node_timeouts` compares them.
@@ -16,5 +17,6 @@ mod host_name;
 mod markers;
 mod members;
 mod node_timeouts;
+mod obstacles;
 mod sentinels;
 mod successors;
