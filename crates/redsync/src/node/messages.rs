@@ -351,6 +351,10 @@ pub(super) fn acquired(answer: node::Acquired<Holder>) -> Result<Acquired, NodeF
 
 /// Identifies one [`Redsync`](crate::Redsync) to the nodes, which address its pushes with this id.
 #[derive(Clone)]
+#[cfg_attr(
+    not(feature = "redis"),
+    expect(dead_code, reason = "only a Redis node reads the watch")
+)]
 pub struct ClientId(pub(super) Arc<str>, pub(super) Option<Arc<Watch>>);
 
 impl ClientId {
