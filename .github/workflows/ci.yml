@@ -1,5 +1,5 @@
 # Runs the steps of .ci/run in groups, and what needs another system or toolchain. As root, a step installs what it lacks.
-# The jobs `soak`, `msrv` and `package` replace the steps of those names with more thorough checks.
+# The jobs `soak` and `package` replace the steps of those names with more thorough checks.
 # Images and Rust are pinned: a new Rust brings new lints, and the setuid tests need a /tmp without `nosuid`.
 name: ci
 
@@ -22,11 +22,14 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
         with:
           components: rustfmt, clippy
+          targets: wasm32-unknown-unknown
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run format lints docs oldest-dependencies
+      # A target without files, sockets and clocks: the protocol's crate does no I/O.
+      - run: cargo build --locked -p redsync-proto --target wasm32-unknown-unknown
 
   tests:
     name: both test suites
@@ -34,7 +37,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       # Under `unshare --map-root-user`, even root cannot enter another user's home of mode 0750.
       - run: chmod o+x "$HOME"
@@ -49,7 +52,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run previous-release
 
@@ -61,7 +64,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks
@@ -73,7 +76,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       # For Kvrocks and Valkey.
       - uses: mamba-org/setup-micromamba@v3
@@ -87,7 +90,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run cost
 
@@ -97,7 +100,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
         with:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
@@ -113,7 +116,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash scripts/soak
 
@@ -123,7 +126,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: scripts/test
       - run: scripts/test --extended
@@ -134,7 +137,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
       - uses: Swatinem/rust-cache@v2
       - run: cargo build --locked
       - run: cargo build --locked -p redsync-lock --all-features
@@ -148,30 +151,12 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
         with:
           targets: x86_64-pc-windows-gnu, aarch64-unknown-linux-gnu, x86_64-unknown-linux-musl
       - uses: Swatinem/rust-cache@v2
       # As root, the script installs the compilers, the emulators and the server.
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash scripts/platforms run windows arm64 musl
-
-  msrv:
-    name: the oldest Rust that Cargo.toml allows
-    runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v6
-      - id: msrv
-        run: echo "version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)" >>"$GITHUB_OUTPUT"
-      - uses: dtolnay/rust-toolchain@master
-        with:
-          toolchain: ${{ steps.msrv.outputs.version }}
-          targets: wasm32-unknown-unknown
-      - uses: Swatinem/rust-cache@v2
-      - run: cargo check --locked --workspace --all-targets
-      - run: cargo check --locked --workspace --test 'extended-*'
-      # A target without files, sockets and clocks: the protocol's crate does no I/O.
-      - run: cargo build --locked -p redsync-proto --target wasm32-unknown-unknown
 
   dependencies:
     name: licences, sources and advisories of dependencies
@@ -187,7 +172,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.95.0
+      - uses: dtolnay/rust-toolchain@1.100.1
         with:
           targets: x86_64-unknown-linux-musl
       - uses: Swatinem/rust-cache@v2

@@ -97,7 +97,7 @@ impl Restart {
             Some((at, Change::Restart { .. })) => ago(at),
             Some((_, Change::Promotion)) => ago(0) + ticks(OLD),
         };
-        let uptime = Some(uptime).filter(|_| !state.hides_uptime);
+        let uptime = (!state.hides_uptime).then_some(uptime);
         let is_other_met = change.is_some() && state.clients.iter().any(|it| it.has_met_first);
 
         let mut run = ServerRun {

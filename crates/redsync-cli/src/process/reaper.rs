@@ -43,15 +43,14 @@ impl Reaper {
 
     /// Reaps every child that ends, except the command. Cancel safe.
     pub(crate) async fn reap(&self) -> Infallible {
-        // Without the signal, redsync does not know when to reap. The command still runs.
-        let Ok(mut changes) = signal(SignalKind::child()) else {
-            return pending().await;
-        };
-
-        loop {
-            self.reap_ended();
-            changes.recv().await;
+        if let Ok(mut changes) = signal(SignalKind::child()) {
+            loop {
+                self.reap_ended();
+                changes.recv().await;
+            }
         }
+        // Without the signal, redsync does not know when to reap. The command still runs.
+        pending().await
     }
 
     fn reap_ended(&self) {

@@ -118,7 +118,7 @@ impl<'a> LastRunCopy<'a> {
         let is_called = run.called.saturating_sub(run.began) >= period.third()
             && self.arrival.saturating_sub(run.called) < period.silence();
         let ago = self.arrival.checked_sub(run.began)?;
-        Some(period.wait(ago, true)).filter(|_| !period.wait(ago, is_called).is_zero())
+        (!period.wait(ago, is_called).is_zero()).then(|| period.wait(ago, true))
     }
 
     /// Returns true if the nodes have lost the record of `run`, and false if somebody has removed it.

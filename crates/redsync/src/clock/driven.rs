@@ -154,6 +154,7 @@ mod tests {
     #[test]
     fn a_waker_that_owns_another_sleep_may_be_dropped_with_its_own() {
         struct Owner(#[expect(dead_code, reason = "held for its drop")] Mutex<Sleep>);
+        #[expect(clippy::manual_noop_waker, reason = "the test needs its drop")]
         impl Wake for Owner {
             fn wake(self: Arc<Self>) {}
         }

@@ -56,7 +56,7 @@ async fn all_locks_are_renewed_together() {
     assert!(guards.is_valid());
     let times = far.times_of("Extend");
     assert!(
-        times.chunks_exact(3).all(|batch| batch[0] == batch[2]),
+        times.as_chunks().0.iter().all(|[a, _, c]| a == c),
         "{times:?}"
     );
 }

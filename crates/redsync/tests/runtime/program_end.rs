@@ -316,7 +316,7 @@ fn a_guard_is_renewed_by_a_runtime_that_has_only_used_its_client_before() {
         let guard = helper
             .block_on(redsync.mutex("name").expiry(RENEWED).lock())
             .unwrap();
-        let _idle = Some(helper).filter(|_| !helper_ends);
+        let _idle = (!helper_ends).then_some(helper);
 
         await_renewals(&guard);
     }

@@ -50,7 +50,7 @@ impl NodeClocks {
         let drawn = |last: u64| micros.max(last.saturating_add(1));
         let last = self
             .last
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |last| {
                 Some(drawn(last))
             })
             .unwrap_or_default();

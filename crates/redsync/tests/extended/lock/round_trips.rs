@@ -597,6 +597,7 @@ impl Link {
         if let Some(server) = tls {
             let certificate = CertificateDer::from_pem_file(server.dir().join("server.pem"));
             let key = PrivateKeyDer::from_pem_file(server.dir().join("server.key"));
+            #[expect(deprecated, reason = "the library uses ring too")]
             let config = rustls::ServerConfig::builder()
                 .with_no_client_auth()
                 .with_single_cert(vec![certificate.unwrap()], key.unwrap());

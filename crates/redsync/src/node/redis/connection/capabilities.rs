@@ -212,7 +212,7 @@ impl ProbedCapability {
         let is_open = |probe| probe == Probe::Untested as u8 || probe == Probe::Running as u8;
         _ = self
             .0
-            .fetch_update(Relaxed, Relaxed, |probe| is_open(probe).then_some(result));
+            .try_update(Relaxed, Relaxed, |probe| is_open(probe).then_some(result));
     }
 }
 

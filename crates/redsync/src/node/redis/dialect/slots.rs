@@ -260,7 +260,7 @@ pub(crate) fn field_value<'a>(reply: &'a Value, name: &str) -> Option<&'a Vec<u8
     };
 
     let is_named = |found: &Value| matches!(found, Value::Text(found) if found == name.as_bytes());
-    match parts.chunks_exact(2).find(|pair| is_named(&pair[0]))? {
+    match parts.as_chunks().0.iter().find(|[key, _]| is_named(key))? {
         [_, Value::Text(text)] => Some(text),
         _ => None,
     }

@@ -33,7 +33,7 @@ impl Hints {
                 Some(0)
             }
         };
-        _ = self.free_in_a_row.fetch_update(Relaxed, Relaxed, count);
+        _ = self.free_in_a_row.try_update(Relaxed, Relaxed, count);
     }
 
     /// Returns true if a release may do without a script, because no waiter is likely.

@@ -309,6 +309,7 @@ fn a_caller_that_goes_may_take_another_one_with_it() {
     struct Task {
         _request: Mutex<Pending>,
     }
+    #[expect(clippy::manual_noop_waker, reason = "the test needs its drop")]
     impl std::task::Wake for Task {
         fn wake(self: Arc<Self>) {}
     }
