@@ -72,13 +72,7 @@ pub fn clean(text: &str, most: usize) -> String {
     let mut left = most;
 
     for letter in text.chars() {
-        let escaped = match letter {
-            '"' | '\'' | '\\' => None,
-            // Combining characters belong to the letter before them.
-            letter if letter.is_control() || !is_shown(letter) => Some(letter.escape_default()),
-            _ => None,
-        };
-
+        let escaped = (!is_shown(letter)).then(|| letter.escape_default());
         let length = escaped.as_ref().map_or(1, ExactSizeIterator::len);
         if length > left {
             cleaned.push('…');
@@ -95,10 +89,11 @@ pub fn clean(text: &str, most: usize) -> String {
     cleaned
 }
 
-/// Returns false for invisible characters that reorder or hide their neighbours, such as
-/// bidirectional overrides.
-const fn is_shown(letter: char) -> bool {
-    !matches!(letter,
+/// Returns false for control characters, and for invisible ones that reorder or hide their neighbours,
+/// such as bidirectional overrides. Unlike `escape_debug`, it accepts accents and vowel signs.
+fn is_shown(letter: char) -> bool {
+    !letter.is_control()
+        && !matches!(letter,
         '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
         | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }

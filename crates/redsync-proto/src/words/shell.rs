@@ -4,6 +4,8 @@ use alloc::borrow::ToOwned;
 use alloc::format;
 use alloc::string::{String, ToString};
 
+use super::is_shown;
+
 /// Quotes `text` as one shell word. Every name and path in a suggested command goes through this.
 pub fn for_shell(text: &str) -> String {
     if text.chars().any(is_hidden) {
@@ -28,12 +30,8 @@ fn quoted(name: &str) -> String {
 
 /// Returns true if a terminal does not show `c` as a character of its own.
 pub fn is_hidden(c: char) -> bool {
-    // `escape_debug` leaves accents as they are, except at the beginning.
-    if c.is_ascii() {
-        c.is_control()
-    } else {
-        format!("a{c}").escape_debug().count() > 2
-    }
+    // A no-break space looks like a plain one.
+    !is_shown(c) || (c.is_whitespace() && c != ' ')
 }
 
 /// Escapes `c` for use within `$'…'`.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::state::TokenState;
+use crate::protocol::words::clean;
 use crate::protocol::{InvalidOption, LockName};
 
 /// Another client's request to release a lock. Returned by
@@ -27,7 +28,7 @@ impl fmt::Display for ReleaseRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} asks to release the lock", self.by)?;
         if let Some(reason) = &self.reason {
-            write!(f, ": {}", reason.escape_debug())?;
+            write!(f, ": {}", clean(reason, usize::MAX))?;
         }
         Ok(())
     }

@@ -58,6 +58,19 @@ async fn a_request_reaches_all_readers() {
     assert!(heard.is_err(), "a later reader heard {heard:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_reason_is_shown_with_its_vowel_signs() {
+    let redsync = Redsync::connect(["memory:"]).await.unwrap();
+    let lock = redsync.mutex("prices");
+    let guard = lock.held().await;
+    let holder = redsync.inspect("prices").await.unwrap().holder().unwrap();
+
+    lock.request_release(&holder, "नए मूल्य").await.unwrap();
+
+    let request = soon(guard.release_requested()).await;
+    assert_contains(&request, &[": नए मूल्य"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn others_see_a_holders_payload() {
     for stores in Stores::of_each_kind() {
