@@ -10,10 +10,10 @@ const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/paused_holde
 /// The example's binary. Cargo builds it for a run of all tests, but not for a run of this file
 /// alone.
 fn program() -> PathBuf {
-    let mut path = std::env::current_exe().unwrap();
-    path.pop();
-    path.pop();
-    path.push(format!(
+    // Cargo keeps a test program at some depth below `build`, which is beside `examples`.
+    let test = std::env::current_exe().unwrap();
+    let build = test.ancestors().find(|it| it.ends_with("build")).unwrap();
+    let path = build.parent().unwrap().join(format!(
         "examples/paused_holder{}",
         std::env::consts::EXE_SUFFIX
     ));
