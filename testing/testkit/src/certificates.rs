@@ -42,7 +42,7 @@ impl Certificates {
         let mut params = named("redsync testkit CA", &[])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         write(&self.authority, &params.self_signed(&key)?.pem());
         let authority = Issuer::new(params, key);
 
@@ -77,7 +77,7 @@ fn issue(
     key_file: &Path,
 ) -> Result<(), Error> {
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     write(certificate_file, &params.signed_by(&key, authority)?.pem());
     write(key_file, &key.serialize_pem());
     Ok(())

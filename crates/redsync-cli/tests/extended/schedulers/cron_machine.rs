@@ -147,11 +147,10 @@ impl CronMachine {
         let listed = Command::new("ldd").arg(source).output().unwrap().stdout;
         let listed = String::from_utf8(listed).unwrap();
         let libraries = listed.split_whitespace().filter(|it| it.starts_with('/'));
+        // The loader finds a library outside its own directories only through this file.
+        let files = libraries.chain(["/etc/ld.so.cache"]);
 
-        for (source, path) in libraries
-            .map(|it| (Path::new(it), it))
-            .chain([(source, path)])
-        {
+        for (source, path) in files.map(|it| (Path::new(it), it)).chain([(source, path)]) {
             // Another process writes the file. A child of this one could keep it open, and so busy.
             let mut install = Command::new("install");
             let status = install.arg("-D").arg(source).arg(self.path(path)).status();
