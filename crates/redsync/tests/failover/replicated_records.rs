@@ -1,13 +1,15 @@
 //! The record of a job that runs at most once must outlast a promotion and a flush.
 
-use std::future::ready;
+use std::future::{pending, ready};
 use std::time::Duration;
 
+use redsync::clock::TokioClock;
 use redsync::{ErrorKind, Once, Redsync};
 use redsync_testkit::{Proxy, RedisServer, ms, secs, wait_until};
 
 use crate::support::put_back::still_client;
-use crate::support::{DEADLINE, assert_contains, client_for, soon, wait_for_release};
+use crate::support::scripted::{Kind, Scripted};
+use crate::support::{DEADLINE, assert_contains, client_for, client_on, soon, wait_for_release};
 
 const DAY: Duration = secs(24 * 3_600);
 
@@ -68,6 +70,40 @@ async fn a_job_whose_record_is_not_confirmed_stays_due() {
     for job in payments(&redsync) {
         assert!(job.begin().await.unwrap().is_some());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_whose_record_gets_no_reply_stays_due() {
+    let clock = TokioClock::new();
+    let node = Scripted::with_clock(clock.clone());
+    node.on(&[Kind::Acquire], |request, apply| {
+        let is_record = request.name.as_str().contains(":done:");
+        async move {
+            apply.await?;
+            if is_record { pending().await } else { Ok(()) }
+        }
+    });
+    let [job, _] = payments(&client_on(&clock, [node.clone()]));
+
+    let error = job.clone().wait(ms(100)).begin().await.unwrap_err();
+
+    assert_eq!(error.kind(), ErrorKind::NoQuorum);
+    assert!(!job.is_done().await.unwrap(), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_refuses_a_second_connection_confirms_on_the_first() {
+    let primary = RedisServer::builder().user("app", "old", "~* &* +@all");
+    let (primary, replica) = with_replica(primary.start());
+    let redsync = client_for([primary.url().replace("://", "://app:old@")]);
+    redsync.inspect("period").await.unwrap();
+    primary.command(&["ACL", "SETUSER", "app", "<old", ">new"]);
+    let [job, _] = payments(&redsync);
+
+    assert!(job.wait(DEADLINE).begin().await.unwrap().is_some());
+
+    assert!(primary.command_count("wait") > 0);
+    assert!(has_record(&replica));
 }
 
 #[tokio::test(flavor = "multi_thread")]

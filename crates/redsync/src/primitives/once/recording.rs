@@ -30,8 +30,8 @@ impl RunRecords {
     }
 
     /// Writes the record of a run that has yet to start, for a caller that arrived at `began`. Waits for slow
-    /// replicas until the caller's wait ends, or without a limit for one expiry. Then it removes the record, so
-    /// that the job stays due. So does a cancellation.
+    /// replicas until the caller's wait ends, or without a limit for one expiry. After a failure or a
+    /// cancellation it removes the record, so that the job stays due.
     pub(super) async fn write_ahead(&self, began: Instant, lost: &LostSignal) -> Result<(), Error> {
         let now = self.engine.enter_runtime()?;
         let limit = self.config.options().wait.end(began);
@@ -45,7 +45,9 @@ impl RunRecords {
         let claim = self.claim()?;
         let mut if_cancelled = RemoveOnDrop(Some((self, &claim)));
         let written = self.write_until(&claim, began, When::BeforeWork, end).await;
-        if written.as_ref().is_err_and(lacks_replicas) {
+        // Without the lock, the next holder may have taken a late write for the record of its own run.
+        let may_remove = |error: &Error| lacks_replicas(error) || lost.check().is_ok();
+        if written.as_ref().is_err_and(may_remove) {
             self.remove(&claim).await;
         }
         if_cancelled.0 = None;
@@ -100,7 +102,8 @@ impl RunRecords {
         }
 
         let timeout = match when {
-            When::BeforeWork => self.timeout() + REPLICATION_TIME,
+            // Another job's wait for the replicas may have to end first.
+            When::BeforeWork => self.timeout() + REPLICATION_TIME * 2,
             When::AfterWork => self.timeout(),
         };
         let answers = engine.ask_all(RequestKind::Acquire, timeout, |node| {

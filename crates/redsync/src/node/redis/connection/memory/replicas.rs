@@ -41,7 +41,26 @@ pub(crate) async fn replicate_record(
 
     let key = Keys::new(name).replicated().concat();
     let is_elsewhere = |code: &str| code == TAKEN_OVER || DEMOTED.contains(&code);
-    match primary.replicas().wait(primary, &key, false, (connected, REPLICATION_TIME)).await {
+    let replicas = primary.replicas();
+    let confirmed = match replicas.server.connection().await {
+        Ok(_) => {
+            replicas
+                .wait(primary, &key, false, (connected, REPLICATION_TIME))
+                .await
+        }
+        // The server may be full, or have a new password. A short wait holds the renewals up only a little.
+        Err(_) => {
+            count(
+                primary,
+                &key,
+                false,
+                &run_id(primary),
+                (connected, WAIT_TIMEOUT),
+            )
+            .await
+        }
+    };
+    match confirmed {
         Ok(confirmed) if confirmed < connected => Err(NodeFault::refused(
             UNREPLICATED,
             format!("only {confirmed} of its {connected} replicas have the run's record, so a failover could repeat the job"),
@@ -113,15 +132,12 @@ impl Replicas {
         let Some(connection) = primary.current() else {
             return Err(NodeFault::disconnected("the connection broke"));
         };
-        let server_info = primary.known_info();
-        let run_id = server_info
-            .as_ref()
-            .map_or("", |server_info| server_info.run_id());
-        let count = async {
+        let run_id = run_id(primary);
+        let counting = async {
             // While this caller waited for its turn, another one may have given the connection up.
             match primary.current() {
                 Some(present) if Arc::ptr_eq(&present, &connection) => {
-                    self.count(key, is_importing, run_id, (needed, limit)).await
+                    count(&self.server, key, is_importing, &run_id, (needed, limit)).await
                 }
                 _ => Err(NodeFault::disconnected("the connection broke")),
             }
@@ -133,7 +149,7 @@ impl Replicas {
             .connection()
             .await
             .map_err(NodeFault::perhaps_applied)?;
-        waiting.rounds.next(count).await.map_err(|fault| {
+        waiting.rounds.next(counting).await.map_err(|fault| {
             if fault.code() == Some(TAKEN_OVER) {
                 // Either connection may be the one that still leads to the former server.
                 primary.shared.replace(&connection, Some(&fault));
@@ -141,56 +157,62 @@ impl Replicas {
             fault.perhaps_applied()
         })
     }
+}
 
-    async fn count(
-        &self,
-        key: &str,
-        is_importing: bool,
-        run_id: &str,
-        (needed, limit): (u32, Duration),
-    ) -> Result<u32, NodeFault> {
-        let write = Command::new("SET")
-            .arg(key)
-            .arg("")
-            .arg("PX")
-            .number(KEY_EXPIRY);
-        let wait = Command::new("WAIT")
-            .number(needed.into())
-            .number(limit.as_millis() as u64);
+fn run_id(server: &ReconnectingConnection) -> String {
+    server
+        .known_info()
+        .map(|it| it.run_id().to_owned())
+        .unwrap_or_default()
+}
 
-        // SAFETY RULE (protocol §10): `WAIT` covers only the writes of its own connection.
-        let connection = self.server.connection().await?;
-        Overdue::check_send()?;
-        let [written, replicas] = if is_importing {
-            let asking = Command::new("ASKING");
-            let [_, replies @ ..] = connection.wire.send_all([&asking, &write, &wait]);
-            replies
-        } else {
-            connection.wire.send_all([&write, &wait])
-        };
-        let shared = &self.server.shared;
-        let read =
-            |reply| Executing::Direct(Exchange::sent(shared, Arc::clone(&connection), reply));
-        let (written, replicas) = tokio::join!(biased; read(written), read(replicas));
-        written?;
+/// Writes `key` on `server`, whose run id must be `expected_run`, and returns how many replicas have it.
+async fn count(
+    server: &ReconnectingConnection,
+    key: &str,
+    is_importing: bool,
+    expected_run: &str,
+    (needed, limit): (u32, Duration),
+) -> Result<u32, NodeFault> {
+    let write = Command::new("SET")
+        .arg(key)
+        .arg("")
+        .arg("PX")
+        .number(KEY_EXPIRY);
+    let wait = Command::new("WAIT")
+        .number(needed.into())
+        .number(limit.as_millis() as u64);
 
-        // The address may lead to another server by now.
-        if self
-            .server
-            .known_info()
-            .is_none_or(|server_info| server_info.run_id() != run_id)
-        {
-            self.server.disconnect();
-            return Err(NodeFault::refused(
-                TAKEN_OVER,
-                "another server has just taken over",
-            ));
-        }
+    // SAFETY RULE (protocol §10): `WAIT` covers only the writes of its own connection.
+    let connection = server.connection().await?;
+    Overdue::check_send()?;
+    let [written, replicas] = if is_importing {
+        let asking = Command::new("ASKING");
+        let [_, replies @ ..] = connection.wire.send_all([&asking, &write, &wait]);
+        replies
+    } else {
+        connection.wire.send_all([&write, &wait])
+    };
+    let shared = &server.shared;
+    let read = |reply| Executing::Direct(Exchange::sent(shared, Arc::clone(&connection), reply));
+    let (written, replicas) = tokio::join!(biased; read(written), read(replicas));
+    written?;
 
-        match replicas? {
-            Reply::Int(replicas) => Ok(u32::try_from(replicas).unwrap_or_default()),
-            reply => Err(unexpected("WAIT", &reply)),
-        }
+    // The address may lead to another server by now.
+    if server
+        .known_info()
+        .is_none_or(|server_info| server_info.run_id() != expected_run)
+    {
+        server.disconnect();
+        return Err(NodeFault::refused(
+            TAKEN_OVER,
+            "another server has just taken over",
+        ));
+    }
+
+    match replicas? {
+        Reply::Int(replicas) => Ok(u32::try_from(replicas).unwrap_or_default()),
+        reply => Err(unexpected("WAIT", &reply)),
     }
 }
 
