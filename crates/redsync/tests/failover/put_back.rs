@@ -163,6 +163,24 @@ async fn a_new_reader_shares_the_fence_of_one_that_was_put_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_lock_that_its_client_has_released_by_its_lease_is_not_put_back() {
+    let server = RedisServer::start();
+    let redsync = still_client([server.url()]);
+    let mutex = redsync.mutex("released").expiry(LONG).renew(false);
+    let guard = mutex.held().await;
+    let _other = redsync.mutex("other").expiry(LONG).held().await;
+    mutex.release(&guard.lease()).await.unwrap();
+
+    server.restart();
+
+    wait_until("the other lock is back", DEADLINE, || {
+        server.get("other").is_some()
+    });
+    assert!(guard.extend().await.is_err());
+    assert_eq!(server.get("released"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_flush_of_another_database_does_not_undo_a_forced_unlock() {
     let server = RedisServer::start();
     let guard = still_client([format!("{}/1", server.url())])

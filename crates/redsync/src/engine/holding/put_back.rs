@@ -16,7 +16,7 @@ use crate::engine::state::{Inner, TokenState};
 use crate::events;
 use crate::node::watch::{Forgetting, PUT_BACK_TIME, Watcher};
 use crate::node::{Claim, Extended, IfFree, Node, NodeFault, Purpose, Uptime};
-use crate::protocol::{Expiry, Instant, PauseMode, PauseRule};
+use crate::protocol::{Expiry, Instant, PauseMode, PauseRule, Token};
 use crate::runtime::cold;
 
 /// What a client's nodes have reported.
@@ -110,6 +110,17 @@ impl Watcher for Engine {
             pause.left().is_some() || node.connecting(None).is_some()
         };
         self.nodes.iter().filter(cannot_grant).count() > self.quorum.tolerated()
+    }
+}
+
+impl Engine {
+    /// Keeps the guards with `token` from putting back a lock that this client releases by its lease.
+    pub(crate) fn never_put_back(&self, token: &Token) {
+        self.renewer.for_each_guard(|guard| {
+            if guard.config.claim.token == *token {
+                guard.lock().renewal.answered_notices = vec![u32::MAX; self.nodes.len()];
+            }
+        });
     }
 }
 
