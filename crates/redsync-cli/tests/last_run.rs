@@ -18,6 +18,14 @@ fn pay(machine: &Machine, cadence: [&str; 2]) {
     once(machine, cadence, &["--at-most-once", "--unknown", "run"]).stdout_is("ran\n");
 }
 
+fn remove_record(machine: &Machine, server: &RedisServer) {
+    let is_record = |key: &String| key.starts_with("job:done:") && key.ends_with(char::is_numeric);
+    let record = server.keys().into_iter().find(is_record).unwrap();
+    machine
+        .redsync(["unlock", "--force", "--yes", &record])
+        .exits(0);
+}
+
 #[test]
 fn a_machine_that_has_made_or_seen_a_run_does_not_repeat_it_after_a_flush() {
     for cadence in CADENCES {
@@ -47,13 +55,22 @@ fn removing_the_record_makes_the_job_due() {
         let server = RedisServer::start();
         let machine = Machine::with_nodes([&server]);
         pay(&machine, cadence);
-        let is_record =
-            |key: &String| key.starts_with("job:done:") && key.ends_with(char::is_numeric);
 
-        let record = server.keys().into_iter().find(is_record).unwrap();
-        machine
-            .redsync(["unlock", "--force", "--yes", &record])
-            .exits(0);
+        remove_record(&machine, &server);
+
+        once(&machine, cadence, &["--at-most-once"]).stderr_lacks("remembers");
+    }
+}
+
+#[test]
+fn removing_the_record_by_force_clears_the_copy() {
+    for cadence in CADENCES {
+        let server = RedisServer::start();
+        let machine = Machine::with_nodes([&server]);
+        pay(&machine, cadence);
+        remove_record(&machine, &server);
+
+        server.command(&["FLUSHALL"]);
 
         once(&machine, cadence, &["--at-most-once"]).stderr_lacks("remembers");
     }

@@ -53,23 +53,12 @@ enum Notes {
 impl<'a> LastRunCopy<'a> {
     /// Returns `None` if the records are on this machine anyway, or if there is no place for the copy.
     pub(crate) fn open(client: &'a Client, args: &'a OnceArgs, job: &'a Once) -> Option<Self> {
-        if client.is_local() {
-            return None;
-        }
-        let (prefix, name) = (&client.prefix, &args.run.name);
-        let cadence = match args.every {
-            Some(period) => period.as_secs().to_string(),
-            None => args.schedule.clone()?,
-        };
         Some(Self {
             client,
             args,
             job,
-            table: Table::open(LocalStore::user_directory()?.join("last-runs"))?,
-            key: format!(
-                "{}\n{prefix}\n{name}\n{cadence}",
-                client.addresses().join(",")
-            ),
+            table: table(client)?,
+            key: key(client, &args.run.name, args.every),
             arrival: now(),
             is_settled: Cell::new(false),
         })
@@ -210,6 +199,27 @@ impl<'a> LastRunCopy<'a> {
         bytes.copy_from_slice(fields.as_flattened());
         self.table.set(&self.key, bytes);
     }
+}
+
+/// Forgets the last run of `job`, whose record an operator has removed. A job with a schedule has no `period`.
+pub(crate) fn forget(client: &Client, job: &str, period: Option<Duration>) {
+    if let Some(table) = table(client) {
+        // A run in 1970.
+        table.set(&key(client, job, period), [0; 24]);
+    }
+}
+
+fn table(client: &Client) -> Option<Table<24>> {
+    if client.is_local() {
+        return None;
+    }
+    Table::open(LocalStore::user_directory()?.join("last-runs"))
+}
+
+fn key(client: &Client, job: &str, period: Option<Duration>) -> String {
+    let (addresses, prefix) = (client.addresses().join(","), &client.prefix);
+    let seconds = period.unwrap_or_default().as_secs();
+    format!("{addresses}\n{prefix}\n{job}\n{seconds}")
 }
 
 fn now() -> Duration {
