@@ -15,8 +15,8 @@ use crate::sys::snapshot::{Process, State};
 
 pub(crate) fn all_processes() -> impl Iterator<Item = Process> {
     list(None, basics())
-        .processes()
-        .values()
+        .iter()
+        .flat_map(|system| system.processes().values())
         .filter_map(snapshot)
         .collect::<Vec<_>>()
         .into_iter()
@@ -38,8 +38,8 @@ pub(crate) const fn children_of_main_thread(_parent: Pid) -> Option<Vec<Pid>> {
     None
 }
 
-pub(crate) const fn shows_any_process() -> bool {
-    sysinfo::IS_SUPPORTED_SYSTEM
+pub(crate) fn shows_any_process() -> bool {
+    System::new().is_ok()
 }
 
 /// FreeBSD hides other users' processes if `security.bsd.see_other_uids` is 0.
@@ -72,19 +72,16 @@ pub(crate) fn processes_with_environments(text: &[u8]) -> (Vec<Process>, impl Fn
     }
     let system = list(None, what);
 
-    let shown = system
-        .processes()
-        .values()
-        .filter(|process| !(cfg!(as_mac) && is_system_program(process)));
+    let all = || system.iter().flat_map(|system| system.processes().values());
+    let shown = all().filter(|process| !(cfg!(as_mac) && is_system_program(process)));
     let found = shown.filter(|process| process.environ().iter().any(has_text));
     let pids: HashSet<Pid> = found
         .filter_map(|process| convert_pid(process.pid()))
         .collect();
 
-    (
-        system.processes().values().filter_map(snapshot).collect(),
-        move |pid| pids.contains(&pid),
-    )
+    (all().filter_map(snapshot).collect(), move |pid| {
+        pids.contains(&pid)
+    })
 }
 
 /// Returns true for the programs whose environment macOS hides. `scripts/as-mac` hides it on Linux
@@ -109,15 +106,15 @@ fn read<T>(
     take: impl FnOnce(&sysinfo::Process) -> T,
 ) -> Option<T> {
     let pid = sysinfo::Pid::from_u32(pid.as_raw_nonzero().get().unsigned_abs());
-    list(Some(pid), what).process(pid).map(take)
+    list(Some(pid), what)?.process(pid).map(take)
 }
 
-/// Lists all processes, or `only` one.
+/// Lists all processes, or `only` one. Returns `None` on a system that `sysinfo` does not support.
 ///
 /// SAFETY RULE (protocol §11): on macOS, the list is empty if many processes start during the call.
 /// That would look as if the command had ended, so the call is repeated until the list contains
 /// this process.
-fn list(only: Option<sysinfo::Pid>, what: ProcessRefreshKind) -> System {
+fn list(only: Option<sysinfo::Pid>, what: ProcessRefreshKind) -> Option<System> {
     let own = sysinfo::Pid::from_u32(std::process::id());
     let mut pids = vec![own];
     pids.extend(only.filter(|pid| *pid != own));
@@ -129,14 +126,14 @@ fn list(only: Option<sysinfo::Pid>, what: ProcessRefreshKind) -> System {
 
     // A new `System` each time, because on macOS, `sysinfo` does not update the state of a process
     // that it has seen before.
-    let mut system = System::new();
+    let mut system = System::new().ok()?;
     for _ in 0..TRIES {
         system.refresh_processes_specifics(which, false, what);
         if system.process(own).is_some() {
             break;
         }
     }
-    system
+    Some(system)
 }
 
 fn basics() -> ProcessRefreshKind {
