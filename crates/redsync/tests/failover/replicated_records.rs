@@ -107,6 +107,27 @@ async fn a_server_that_refuses_a_second_connection_confirms_on_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn jobs_that_wait_on_the_first_connection_share_their_rounds() {
+    let primary = RedisServer::builder().user("app", "old", "~* &* +@all");
+    let (primary, replica) = with_replica(primary.start());
+    let redsync = client_for([primary.url().replace("://", "://app:old@")]);
+    redsync.inspect("period").await.unwrap();
+    primary.command(&["ACL", "SETUSER", "app", "<old", ">new"]);
+    replica.pause();
+
+    let jobs = (0..30).map(|number| {
+        let job = redsync.once(format!("job-{number}"), DAY).at_most_once();
+        job.run_if_unknown(true).wait(ms(100)).begin()
+    });
+    let turns = futures_util::future::join_all(jobs).await;
+
+    assert!(turns.iter().all(Result::is_err));
+    let rounds = primary.command_count("wait");
+    assert!((1..30).contains(&rounds), "{rounds}");
+    assert!(!has_record(&primary));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_takes_over_meanwhile_gets_the_record() {
     let (primary, replica) = with_replica(RedisServer::start());
     let successor = RedisServer::start();

@@ -41,26 +41,13 @@ pub(crate) async fn replicate_record(
 
     let key = Keys::new(name).replicated().concat();
     let is_elsewhere = |code: &str| code == TAKEN_OVER || DEMOTED.contains(&code);
-    let replicas = primary.replicas();
-    let confirmed = match replicas.server.connection().await {
-        Ok(_) => {
-            replicas
-                .wait(primary, &key, false, (connected, REPLICATION_TIME))
-                .await
-        }
-        // The server may be full, or have a new password. A short wait holds the renewals up only a little.
-        Err(_) => {
-            count(
-                primary,
-                &key,
-                false,
-                &run_id(primary),
-                (connected, WAIT_TIMEOUT),
-            )
-            .await
-        }
+    let second = &primary.replicas().server;
+    let (server, limit) = match second.connection().await {
+        Ok(_) => (second, REPLICATION_TIME),
+        // The server may be full, or have a new password. A short round holds the renewals up only a little.
+        Err(_) => (primary, WAIT_TIMEOUT),
     };
-    match confirmed {
+    match wait(primary, server, &key, false, (connected, limit)).await {
         Ok(confirmed) if confirmed < connected => Err(NodeFault::refused(
             UNREPLICATED,
             format!("only {confirmed} of its {connected} replicas have the run's record, so a failover could repeat the job"),
@@ -109,9 +96,14 @@ impl Replicas {
         };
 
         let needed = primary.address().replicas;
-        let confirmed = self
-            .wait(primary, &key, importing.is_some(), (needed, WAIT_TIMEOUT))
-            .await?;
+        let confirmed = wait(
+            primary,
+            &self.server,
+            &key,
+            importing.is_some(),
+            (needed, WAIT_TIMEOUT),
+        )
+        .await?;
         if confirmed >= needed {
             return Ok(());
         }
@@ -120,50 +112,46 @@ impl Replicas {
         );
         Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
     }
-
-    /// Returns how many replicas have all writes so far, once that is `needed`, or after `limit`.
-    async fn wait(
-        &self,
-        primary: &ReconnectingConnection,
-        key: &str,
-        is_importing: bool,
-        (needed, limit): (u32, Duration),
-    ) -> Result<u32, NodeFault> {
-        let Some(connection) = primary.current() else {
-            return Err(NodeFault::disconnected("the connection broke"));
-        };
-        let run_id = run_id(primary);
-        let counting = async {
-            // While this caller waited for its turn, another one may have given the connection up.
-            match primary.current() {
-                Some(present) if Arc::ptr_eq(&present, &connection) => {
-                    count(&self.server, key, is_importing, &run_id, (needed, limit)).await
-                }
-                _ => Err(NodeFault::disconnected("the connection broke")),
-            }
-        };
-
-        // The rounds belong to their connection, so that one on a dead connection holds nobody up.
-        let waiting = self
-            .server
-            .connection()
-            .await
-            .map_err(NodeFault::perhaps_applied)?;
-        waiting.rounds.next(counting).await.map_err(|fault| {
-            if fault.code() == Some(TAKEN_OVER) {
-                // Either connection may be the one that still leads to the former server.
-                primary.shared.replace(&connection, Some(&fault));
-            }
-            fault.perhaps_applied()
-        })
-    }
 }
 
-fn run_id(server: &ReconnectingConnection) -> String {
-    server
-        .known_info()
-        .map(|it| it.run_id().to_owned())
-        .unwrap_or_default()
+/// Returns how many replicas have all writes of `primary` so far, once that is `needed`, or after `limit`.
+/// It blocks the connection `server` meanwhile.
+async fn wait(
+    primary: &ReconnectingConnection,
+    server: &ReconnectingConnection,
+    key: &str,
+    is_importing: bool,
+    (needed, limit): (u32, Duration),
+) -> Result<u32, NodeFault> {
+    let Some(connection) = primary.current() else {
+        return Err(NodeFault::disconnected("the connection broke"));
+    };
+    let server_info = primary.known_info();
+    let run_id = server_info
+        .as_ref()
+        .map_or("", |server_info| server_info.run_id());
+    let counting = async {
+        // While this caller waited for its turn, another one may have given the connection up.
+        match primary.current() {
+            Some(present) if Arc::ptr_eq(&present, &connection) => {
+                count(server, key, is_importing, run_id, (needed, limit)).await
+            }
+            _ => Err(NodeFault::disconnected("the connection broke")),
+        }
+    };
+
+    // The rounds belong to their connection, so that one on a dead connection holds nobody up.
+    let waiting = server
+        .connection()
+        .await
+        .map_err(NodeFault::perhaps_applied)?;
+    waiting.rounds.next(counting).await.map_err(|fault| {
+        if fault.code() == Some(TAKEN_OVER) {
+            // Either connection may be the one that still leads to the former server.
+            primary.shared.replace(&connection, Some(&fault));
+        }
+        fault.perhaps_applied()
+    })
 }
 
 /// Writes `key` on `server`, whose run id must be `expected_run`, and returns how many replicas have it.
