@@ -50,6 +50,22 @@ fn a_machine_that_has_made_or_seen_a_run_does_not_repeat_it_after_a_flush() {
 }
 
 #[test]
+fn a_call_for_an_earlier_time_does_not_weaken_the_copy() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let later = ["--schedule", "TZ=UTC 0 0 1 * *"];
+    let earlier = CADENCES[1];
+    pay(&machine, later);
+    once(&machine, earlier, &["--at-most-once"]).stdout_is("");
+
+    server.command(&["FLUSHALL"]);
+
+    for cadence in [later, earlier] {
+        once(&machine, cadence, &["--at-most-once"]).stderr_has("remembers");
+    }
+}
+
+#[test]
 fn removing_the_record_makes_the_job_due() {
     for cadence in CADENCES {
         let server = RedisServer::start();

@@ -77,7 +77,9 @@ impl<'a> LastRunCopy<'a> {
                 .saturating_sub(last.due_in)
         };
         let by_period = now().saturating_sub(self.period().map(ago).unwrap_or_default());
-        self.record(self.job.time_of_call().unwrap_or(by_period));
+        // A call with another schedule may have recorded a later time.
+        let latest = |time: Duration| self.read().map_or(time, |run| time.max(run.began));
+        self.record(self.job.time_of_call().map_or(by_period, latest));
     }
 
     /// Returns how long until the job is due, if this call must skip it although the nodes have no record. It
@@ -100,8 +102,8 @@ impl<'a> LastRunCopy<'a> {
     /// Applies the nodes' rule to `run`. Returns `None` if the job is due.
     fn due_in(&self, run: Run) -> Option<Duration> {
         let Some(period) = self.period() else {
-            let is_same_time = self.job.time_of_call() == Some(run.began);
-            return self.job.time_until_next().filter(|_| is_same_time);
+            let is_done = self.job.time_of_call()? <= run.began;
+            return self.job.time_until_next().filter(|_| is_done);
         };
 
         let is_called = run.called.saturating_sub(run.began) >= period.third()
