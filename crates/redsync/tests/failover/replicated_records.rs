@@ -92,7 +92,7 @@ async fn a_job_whose_record_gets_no_reply_stays_due() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_refuses_a_second_connection_confirms_on_the_first() {
+async fn a_server_that_refuses_a_second_connection_confirms_without_blocking_the_first() {
     let primary = RedisServer::builder().user("app", "old", "~* &* +@all");
     let (primary, replica) = with_replica(primary.start());
     let redsync = client_for([primary.url().replace("://", "://app:old@")]);
@@ -100,31 +100,14 @@ async fn a_server_that_refuses_a_second_connection_confirms_on_the_first() {
     primary.command(&["ACL", "SETUSER", "app", "<old", ">new"]);
     let [job, _] = payments(&redsync);
 
-    assert!(job.wait(DEADLINE).begin().await.unwrap().is_some());
-
-    assert!(primary.command_count("wait") > 0);
-    assert!(has_record(&replica));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn jobs_that_wait_on_the_first_connection_share_their_rounds() {
-    let primary = RedisServer::builder().user("app", "old", "~* &* +@all");
-    let (primary, replica) = with_replica(primary.start());
-    let redsync = client_for([primary.url().replace("://", "://app:old@")]);
-    redsync.inspect("period").await.unwrap();
-    primary.command(&["ACL", "SETUSER", "app", "<old", ">new"]);
     replica.pause();
+    let error = job.clone().wait(ms(100)).begin().await.unwrap_err();
+    assert_contains(&error, &["0 of its 1 replicas"]);
+    replica.resume();
 
-    let jobs = (0..30).map(|number| {
-        let job = redsync.once(format!("job-{number}"), DAY).at_most_once();
-        job.run_if_unknown(true).wait(ms(100)).begin()
-    });
-    let turns = futures_util::future::join_all(jobs).await;
-
-    assert!(turns.iter().all(Result::is_err));
-    let rounds = primary.command_count("wait");
-    assert!((1..30).contains(&rounds), "{rounds}");
-    assert!(!has_record(&primary));
+    assert!(job.wait(DEADLINE).begin().await.unwrap().is_some());
+    assert!(has_record(&replica));
+    assert_eq!(primary.command_count("wait"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -319,12 +319,25 @@ pub(crate) fn replica_count(info: &str) -> usize {
     count.unwrap_or_default()
 }
 
-/// Counts the replicas that can confirm a write, and could take over. A tool that only copies the stream, as
-/// `redis-cli --replica` does, announces no port. A proxy may hide both the port and the address.
-pub(crate) fn synchronised_replicas(replication: &str) -> u32 {
+/// Returns how far a primary's stream of writes reaches, or 0 if it does not say.
+pub(crate) fn written_offset(replication: &str) -> u64 {
+    field(replication, "master_repl_offset")
+        .and_then(|offset| offset.parse().ok())
+        .unwrap_or(0)
+}
+
+/// Counts the replicas that could take over, and have confirmed the writes up to `offset`. A tool that only copies the
+/// stream, as `redis-cli --replica` does, announces no port. A proxy may hide both the port and the address.
+pub(crate) fn synchronised_replicas(replication: &str, offset: u64) -> u32 {
     let is_synchronised = |line: &&str| {
         let is_tool = line.contains(",port=0,") && !line.contains("ip=0.0.0.0,");
-        line.starts_with("slave") && line.contains("state=online") && !is_tool
+        let reached = line
+            .split(',')
+            .find_map(|part| part.strip_prefix("offset=")?.parse().ok());
+        line.starts_with("slave")
+            && line.contains("state=online")
+            && !is_tool
+            && offset <= reached.unwrap_or(0)
     };
     let count = replication.lines().filter(is_synchronised).count();
     u32::try_from(count).unwrap_or(u32::MAX)

@@ -17,7 +17,7 @@ use crate::node::redis::connection::exchange::{Exchange, Executing};
 use crate::node::redis::connection::reconnecting::{DEMOTED, ReconnectingConnection};
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::faults::is_command_refusal;
-use crate::node::redis::dialect::info::synchronised_replicas;
+use crate::node::redis::dialect::info::{synchronised_replicas, written_offset};
 use crate::node::redis::dialect::keys::{Keys, marker_in_slot};
 use crate::node::redis::dialect::replies::{text, unexpected};
 use crate::node::{NodeFault, REPLICATION_TIME};
@@ -33,21 +33,21 @@ pub(crate) async fn replicate_record(
         return Ok(());
     }
     // Not the handshake's count, because replicas come and go.
-    let replication = primary.execute(Command::new("INFO").arg("replication"));
-    let connected = synchronised_replicas(&text(replication.await)?);
+    let replication = replication(primary).await?;
+    let connected = synchronised_replicas(&replication, 0);
     if connected == 0 {
         return Ok(());
     }
 
     let key = Keys::new(name).replicated().concat();
     let is_elsewhere = |code: &str| code == TAKEN_OVER || DEMOTED.contains(&code);
-    let second = &primary.replicas().server;
-    let (server, limit) = match second.connection().await {
-        Ok(_) => (second, REPLICATION_TIME),
-        // The server may be full, or have a new password. A short round holds the renewals up only a little.
-        Err(_) => (primary, WAIT_TIMEOUT),
+    let (replicas, goal) = (primary.replicas(), (connected, REPLICATION_TIME));
+    let confirmed = match replicas.server.connection().await {
+        Ok(_) => replicas.wait(primary, &key, false, goal).await,
+        // The server may be full, or have a new password.
+        Err(_) => poll(primary, written_offset(&replication), connected).await,
     };
-    match wait(primary, server, &key, false, (connected, limit)).await {
+    match confirmed {
         Ok(confirmed) if confirmed < connected => Err(NodeFault::refused(
             UNREPLICATED,
             format!("only {confirmed} of its {connected} replicas have the run's record, so a failover could repeat the job"),
@@ -56,6 +56,32 @@ pub(crate) async fn replicate_record(
         Err(fault) if !is_command_refusal(&fault) || fault.code().is_some_and(is_elsewhere) => Err(fault),
         _ => Ok(()),
     }
+}
+
+/// Returns how many replicas have reached `offset`, once that is `needed`, or after [`REPLICATION_TIME`]. Unlike
+/// `WAIT`, it does not block the connection. But replicas report their offset only once a second.
+async fn poll(
+    primary: &ReconnectingConnection,
+    offset: u64,
+    needed: u32,
+) -> Result<u32, NodeFault> {
+    let mut confirmed = 0;
+    for _ in 0..POLLS {
+        tokio::time::sleep(REPLICATION_TIME / POLLS).await;
+        confirmed = synchronised_replicas(&replication(primary).await?, offset);
+        if confirmed >= needed {
+            break;
+        }
+    }
+    Ok(confirmed)
+}
+
+async fn replication(primary: &ReconnectingConnection) -> Result<String, NodeFault> {
+    text(
+        primary
+            .execute(Command::new("INFO").arg("replication"))
+            .await,
+    )
 }
 
 /// Confirms leases on a server's replicas.
@@ -96,14 +122,9 @@ impl Replicas {
         };
 
         let needed = primary.address().replicas;
-        let confirmed = wait(
-            primary,
-            &self.server,
-            &key,
-            importing.is_some(),
-            (needed, WAIT_TIMEOUT),
-        )
-        .await?;
+        let confirmed = self
+            .wait(primary, &key, importing.is_some(), (needed, WAIT_TIMEOUT))
+            .await?;
         if confirmed >= needed {
             return Ok(());
         }
@@ -112,95 +133,96 @@ impl Replicas {
         );
         Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
     }
-}
 
-/// Returns how many replicas have all writes of `primary` so far, once that is `needed`, or after `limit`.
-/// It blocks the connection `server` meanwhile.
-async fn wait(
-    primary: &ReconnectingConnection,
-    server: &ReconnectingConnection,
-    key: &str,
-    is_importing: bool,
-    (needed, limit): (u32, Duration),
-) -> Result<u32, NodeFault> {
-    let Some(connection) = primary.current() else {
-        return Err(NodeFault::disconnected("the connection broke"));
-    };
-    let server_info = primary.known_info();
-    let run_id = server_info
-        .as_ref()
-        .map_or("", |server_info| server_info.run_id());
-    let counting = async {
-        // While this caller waited for its turn, another one may have given the connection up.
-        match primary.current() {
-            Some(present) if Arc::ptr_eq(&present, &connection) => {
-                count(server, key, is_importing, run_id, (needed, limit)).await
+    /// Returns how many replicas have all writes so far, once that is `needed`, or after `limit`.
+    async fn wait(
+        &self,
+        primary: &ReconnectingConnection,
+        key: &str,
+        is_importing: bool,
+        (needed, limit): (u32, Duration),
+    ) -> Result<u32, NodeFault> {
+        let Some(connection) = primary.current() else {
+            return Err(NodeFault::disconnected("the connection broke"));
+        };
+        let server_info = primary.known_info();
+        let run_id = server_info
+            .as_ref()
+            .map_or("", |server_info| server_info.run_id());
+        let count = async {
+            // While this caller waited for its turn, another one may have given the connection up.
+            match primary.current() {
+                Some(present) if Arc::ptr_eq(&present, &connection) => {
+                    self.count(key, is_importing, run_id, (needed, limit)).await
+                }
+                _ => Err(NodeFault::disconnected("the connection broke")),
             }
-            _ => Err(NodeFault::disconnected("the connection broke")),
-        }
-    };
+        };
 
-    // The rounds belong to their connection, so that one on a dead connection holds nobody up.
-    let waiting = server
-        .connection()
-        .await
-        .map_err(NodeFault::perhaps_applied)?;
-    waiting.rounds.next(counting).await.map_err(|fault| {
-        if fault.code() == Some(TAKEN_OVER) {
-            // Either connection may be the one that still leads to the former server.
-            primary.shared.replace(&connection, Some(&fault));
-        }
-        fault.perhaps_applied()
-    })
-}
-
-/// Writes `key` on `server`, whose run id must be `expected_run`, and returns how many replicas have it.
-async fn count(
-    server: &ReconnectingConnection,
-    key: &str,
-    is_importing: bool,
-    expected_run: &str,
-    (needed, limit): (u32, Duration),
-) -> Result<u32, NodeFault> {
-    let write = Command::new("SET")
-        .arg(key)
-        .arg("")
-        .arg("PX")
-        .number(KEY_EXPIRY);
-    let wait = Command::new("WAIT")
-        .number(needed.into())
-        .number(limit.as_millis() as u64);
-
-    // SAFETY RULE (protocol §10): `WAIT` covers only the writes of its own connection.
-    let connection = server.connection().await?;
-    Overdue::check_send()?;
-    let [written, replicas] = if is_importing {
-        let asking = Command::new("ASKING");
-        let [_, replies @ ..] = connection.wire.send_all([&asking, &write, &wait]);
-        replies
-    } else {
-        connection.wire.send_all([&write, &wait])
-    };
-    let shared = &server.shared;
-    let read = |reply| Executing::Direct(Exchange::sent(shared, Arc::clone(&connection), reply));
-    let (written, replicas) = tokio::join!(biased; read(written), read(replicas));
-    written?;
-
-    // The address may lead to another server by now.
-    if server
-        .known_info()
-        .is_none_or(|server_info| server_info.run_id() != expected_run)
-    {
-        server.disconnect();
-        return Err(NodeFault::refused(
-            TAKEN_OVER,
-            "another server has just taken over",
-        ));
+        // The rounds belong to their connection, so that one on a dead connection holds nobody up.
+        let waiting = self
+            .server
+            .connection()
+            .await
+            .map_err(NodeFault::perhaps_applied)?;
+        waiting.rounds.next(count).await.map_err(|fault| {
+            if fault.code() == Some(TAKEN_OVER) {
+                // Either connection may be the one that still leads to the former server.
+                primary.shared.replace(&connection, Some(&fault));
+            }
+            fault.perhaps_applied()
+        })
     }
 
-    match replicas? {
-        Reply::Int(replicas) => Ok(u32::try_from(replicas).unwrap_or_default()),
-        reply => Err(unexpected("WAIT", &reply)),
+    async fn count(
+        &self,
+        key: &str,
+        is_importing: bool,
+        run_id: &str,
+        (needed, limit): (u32, Duration),
+    ) -> Result<u32, NodeFault> {
+        let write = Command::new("SET")
+            .arg(key)
+            .arg("")
+            .arg("PX")
+            .number(KEY_EXPIRY);
+        let wait = Command::new("WAIT")
+            .number(needed.into())
+            .number(limit.as_millis() as u64);
+
+        // SAFETY RULE (protocol §10): `WAIT` covers only the writes of its own connection.
+        let connection = self.server.connection().await?;
+        Overdue::check_send()?;
+        let [written, replicas] = if is_importing {
+            let asking = Command::new("ASKING");
+            let [_, replies @ ..] = connection.wire.send_all([&asking, &write, &wait]);
+            replies
+        } else {
+            connection.wire.send_all([&write, &wait])
+        };
+        let shared = &self.server.shared;
+        let read =
+            |reply| Executing::Direct(Exchange::sent(shared, Arc::clone(&connection), reply));
+        let (written, replicas) = tokio::join!(biased; read(written), read(replicas));
+        written?;
+
+        // The address may lead to another server by now.
+        if self
+            .server
+            .known_info()
+            .is_none_or(|server_info| server_info.run_id() != run_id)
+        {
+            self.server.disconnect();
+            return Err(NodeFault::refused(
+                TAKEN_OVER,
+                "another server has just taken over",
+            ));
+        }
+
+        match replicas? {
+            Reply::Int(replicas) => Ok(u32::try_from(replicas).unwrap_or_default()),
+            reply => Err(unexpected("WAIT", &reply)),
+        }
     }
 }
 
@@ -240,6 +262,8 @@ impl Rounds {
         Ok(last.replicas)
     }
 }
+
+const POLLS: u32 = 8;
 
 const TAKEN_OVER: &str = "FAILOVER";
 
