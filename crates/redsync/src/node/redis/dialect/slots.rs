@@ -53,12 +53,10 @@ pub(crate) fn slot_tag(slot: u16) -> String {
     static NUMBERS: LazyLock<Box<[u32]>> = LazyLock::new(|| {
         let mut numbers = vec![u32::MAX; usize::from(SLOTS)].into_boxed_slice();
         let (mut left, mut tens) = (numbers.len(), 0_u32);
+        // Ten numbers differ only in their last digit. This has the CRC of what precedes that.
+        let mut starts = vec![0];
         while left > 0 {
-            // Ten numbers differ only in their last digit.
-            let start = match tens {
-                0 => 0,
-                _ => crc16(itoa::Buffer::new().format(tens).as_bytes()),
-            };
+            let start = starts[tens as usize];
             for digit in 0..10 {
                 let found = &mut numbers[usize::from(add_byte(start, b'0' + digit) % SLOTS)];
                 if *found == u32::MAX {
@@ -67,6 +65,10 @@ pub(crate) fn slot_tag(slot: u16) -> String {
                 }
             }
             tens += 1;
+            starts.push(add_byte(
+                starts[tens as usize / 10],
+                b'0' + (tens % 10) as u8,
+            ));
         }
         numbers
     });
