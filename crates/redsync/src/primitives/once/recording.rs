@@ -30,8 +30,8 @@ impl RunRecords {
     }
 
     /// Writes the record of a run that has yet to start, for a caller that arrived at `began`. Waits for slow
-    /// replicas until the caller's wait ends, or without a limit for one expiry. After a failure or a
-    /// cancellation it removes the record, so that the job stays due.
+    /// replicas until the caller's wait ends, or without a limit for one expiry. If the record stays
+    /// unconfirmed, it is removed, so that the job stays due. So it is after a cancellation.
     pub(super) async fn write_ahead(&self, began: Instant, lost: &LostSignal) -> Result<(), Error> {
         let now = self.engine.enter_runtime()?;
         let limit = self.config.options().wait.end(began);
@@ -46,7 +46,9 @@ impl RunRecords {
         let mut if_cancelled = RemoveOnDrop(Some((self, &claim)));
         let written = self.write_until(&claim, began, When::BeforeWork, end).await;
         // Without the lock, the next holder may have taken a late write for the record of its own run.
-        let may_remove = |error: &Error| lacks_replicas(error) || lost.check().is_ok();
+        let may_remove = |error: &Error| {
+            lacks_replicas(error) || (is_unconfirmed(error) && lost.check().is_ok())
+        };
         if written.as_ref().is_err_and(may_remove) {
             self.remove(&claim).await;
         }
@@ -199,4 +201,9 @@ fn lacks_replicas(error: &Error) -> bool {
     error.nodes().iter().any(|node| {
         matches!(node, NodeError::Failed { source, .. } if source.code() == Some(UNREPLICATED))
     })
+}
+
+/// Returns true if a node that has failed may have the record nevertheless.
+fn is_unconfirmed(error: &Error) -> bool {
+    !error.nodes().iter().all(NodeError::is_certainly_unapplied)
 }
