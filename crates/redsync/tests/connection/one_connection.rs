@@ -34,6 +34,17 @@ async fn the_first_try_takes_two_round_trips() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_first_try_for_a_free_lock_takes_three_round_trips() {
+    let (locks, client) = client_with_one_connection();
+    client.0.lock().await.round_trip = ms(10);
+    let began = tokio::time::Instant::now();
+
+    let _guard = locks.mutex("free").try_lock().await.unwrap().unwrap();
+
+    assert!(began.elapsed() < ms(40), "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn holders_keep_their_locks_if_the_connection_dies_silently() {
     for (holders, dead_connections) in [(1, 1), (10, 1), (1, 2)] {
         let (locks, client) = client_with_one_connection();

@@ -71,7 +71,7 @@ impl Ledger {
             return Ok(Self::Refused);
         }
 
-        let may_have_lost_keys = is_possible || has_happened;
+        let may_have_lost_keys = server.may_have_lost_keys();
         let answer = match answer {
             None if may_have_lost_keys => {
                 match ask(with_ledgers(scripts::LEDGER_ACCESS.by_source(keys))).await {
@@ -217,6 +217,10 @@ impl Eviction {
                 Scope::Database
             },
         }
+    }
+
+    pub(crate) const fn may_have_lost_keys(self) -> bool {
+        self.is_possible || self.has_happened
     }
 
     /// Takes the server for a member of a cluster if it has said so in another way.

@@ -79,11 +79,14 @@ impl OwnServer {
 /// Fails with a denial if the user may not use the lock's key.
 async fn ask_about_ledger(route: &Route, name: Option<&LockName>) -> Result<Ledger, NodeFault> {
     let key = name.map(|name| Keys::new(name).lease());
-    let (info, answer) = tokio::join!(
-        biased;
-        info(route, name, &Eviction::SECTIONS),
-        route.execute(Ledger::question(key.as_slice()))
-    );
+    let (info, refusal) = info(route, name, &Eviction::SECTIONS).await?;
+    let server = Eviction::read(&info, refusal.as_ref());
+    // The client may send one command at a time, and all share the timeout of the first try.
+    if !server.may_have_lost_keys() {
+        return Ok(Ledger::Unneeded);
+    }
+
+    let answer = route.execute(Ledger::question(key.as_slice())).await;
     let answer = match answer {
         Err(fault) if !is_command_refusal(&fault) => return Err(fault),
         Err(fault) if name.is_some() && is_denied(&fault) && !is_denied_command(&fault) => {
@@ -91,9 +94,6 @@ async fn ask_about_ledger(route: &Route, name: Option<&LockName>) -> Result<Ledg
         }
         answer => answer.ok(),
     };
-
-    let (info, refusal) = info?;
-    let server = Eviction::read(&info, refusal.as_ref());
     Ledger::choose(server, answer, key.as_slice(), |it| route.execute(it)).await
 }
 
