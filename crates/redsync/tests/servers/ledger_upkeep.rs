@@ -23,17 +23,17 @@ use crate::support::{
 };
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_request_sweeps_up_to_2048_expired_members() {
+async fn each_request_sweeps_up_to_3072_expired_members() {
     let server = cache().start();
     let redsync = connect_to(&server).await;
-    add_expired_entries(&server, 2_500);
+    add_expired_entries(&server, 3_500);
     // This is what 0.2.0 writes on a server with 32 bits.
     server.command(&["ZADD", LEDGER, "-2147483648", "narrow"]);
 
     let _first = redsync.mutex("first").expiry(LONG).held().await;
-    assert_eq!(members(&server), 5_001 - 2_048 + 2);
+    assert_eq!(members(&server), 7_001 - 3_072 + 2);
     redsync.inspect("other").await.unwrap();
-    assert_eq!(members(&server), 5_001 - 2 * 2_048 + 2);
+    assert_eq!(members(&server), 7_001 - 2 * 3_072 + 2);
     let _second = redsync.mutex("second").expiry(LONG).held().await;
 
     assert_eq!(members(&server), 4);

@@ -29,7 +29,7 @@ local function now_millis()
   end
 end
 
--- Removes expired members, because the server cannot evict them: up to 2,048, which takes it a few
+-- Removes expired members, because the server cannot evict them: up to 3,072, which takes it a few
 -- milliseconds. It precedes other writes, because a server that is full of them would refuse those.
 -- Returns the time, or nil if the server refuses the ledger.
 local function sweep()
@@ -42,9 +42,9 @@ local function sweep()
   -- A user who may only read must leave nothing in the ACL log.
   if expired[1] and (not redis.acl_check_cmd or redis.acl_check_cmd('zremrangebyrank', LEDGER, '0', '0')) then
     local live = try('ZRANGEBYSCORE', LEDGER, '(' .. second, '+inf', 'LIMIT', '0', '1')[1]
-    local count = not live and 2048 or try('ZRANK', LEDGER, live)
+    local count = not live and 3072 or try('ZRANK', LEDGER, live)
     if type(count) == 'number' then
-      try('ZREMRANGEBYRANK', LEDGER, '0', digits(math.min(count, 2048) - 1))
+      try('ZREMRANGEBYRANK', LEDGER, '0', digits(math.min(count, 3072) - 1))
     end
   end
   return now
