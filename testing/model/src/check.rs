@@ -8,6 +8,7 @@ use stateright::{Checker, HasDiscoveries, Model, Path, UniformChooser};
 use crate::acknowledgement::{self, Acknowledgement};
 use crate::at_least::{self, AtLeast};
 use crate::configuration::Search;
+use crate::early_record::{self, EarlyRecord};
 use crate::eviction::{self, Eviction};
 use crate::failover::{self, Deployment, Resharding};
 use crate::once::{self, Once};
@@ -66,6 +67,7 @@ pub fn configurations(is_quick: bool) -> Vec<&'static str> {
         MultiLockModel::NAME,
         Tries::NAME,
         AtLeast::NAME,
+        EarlyRecord::NAME,
     ]
     .map(|name| (name, true));
     let semaphores = semaphore::ALL
@@ -123,6 +125,7 @@ fn search(name: &str, broken: Option<Rule>, threads: usize, seed: u64) -> Option
         MultiLockModel::NAME => Some(run(&MultiLockModel { broken }, threads, seed)),
         Tries::NAME => Some(run(&Tries { broken }, threads, seed)),
         AtLeast::NAME => Some(run(&AtLeast { broken }, threads, seed)),
+        EarlyRecord::NAME => Some(run(&EarlyRecord { broken }, threads, seed)),
         _ => None,
     }
 }
@@ -255,6 +258,16 @@ impl Searched for AtLeast {
 
     fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
         at_least::steps(path)
+    }
+}
+
+impl Searched for EarlyRecord {
+    fn title(&self) -> (&'static str, &'static str) {
+        (Self::NAME, Self::WORDS)
+    }
+
+    fn steps(&self, path: Path<Self::State, Self::Action>) -> Vec<String> {
+        early_record::steps(path)
     }
 }
 

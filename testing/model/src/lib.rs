@@ -44,6 +44,7 @@
 //! | `semaphore` | a smaller model: callers that share a few slots |
 //! | `once` | a smaller model: a job that runs once in each period |
 //! | `schedule` | a smaller model: a job that runs once at each scheduled time |
+//! | `early_record` | a smaller model: the record that precedes an at-most-once job |
 //! | `trace`, `check` | running the checker, and printing what it found |
 
 #![cfg(not(test))]
@@ -55,6 +56,7 @@ mod check;
 mod client;
 mod configuration;
 mod driver;
+mod early_record;
 mod ending;
 mod eviction;
 mod failover;

@@ -322,6 +322,47 @@ rules! {
         "a job that has failed leaves no record", "it leaves one";
     TimesStartWhileHeld, "late-scheduled-start", in "schedule-late-writes",
         "a scheduled job starts while its client holds the lock", "it may start after the lock was lost";
+    // The record that precedes an at-most-once job.
+    ProbesPrecedeTheLock, "no-probe", in "early-record",
+        "a caller waits for the replica before it takes the lock", "it waits only after it has written the record";
+    StandbysProbeAgain, "stale-probe", in "early-record",
+        "a standby probes again under the lock", "it relies on its first probe";
+    HoldersReadTheRecord, "record-unread", in "early-record",
+        "a holder skips the job if it reads a record", "it replaces the record";
+    StartNotesComeFirst, "note-after-the-record", in "early-record",
+        "the start note precedes the record", "it is written when the job starts";
+    RecordTokensAreFresh, "one-record-token", in "early-record",
+        "each try to write the record has a new token", "all tries of a call have the same token";
+    WritesNeedTheLock, "write-without-the-lock", in "early-record",
+        "a caller sends a record only while it holds the lock", "it goes on after it has lost the lock";
+    ErrorsConfirmNothing, "error-confirms", in "early-record",
+        "only the replica's word confirms a record", "an error does too";
+    DemotedPrimariesConfirmNothing, "demoted-primary-confirms", in "early-record",
+        "a demoted primary confirms nothing", "it confirms, because it lists no replicas";
+    ConfirmedRecordsAreReread, "no-reread", in "early-record",
+        "a caller reads the record again after the confirmation", "it starts at once";
+    RereadsCheckTheToken, "any-record-reread", in "early-record",
+        "that read must find the caller's own token", "any record will do";
+    RecordsAreNotAdopted, "record-adopted", in "early-record",
+        "a caller replaces a record that it finds when it writes", "it takes that record for its own";
+    ReplacingNamesTheToken, "any-record-replaced", in "early-record",
+        "a write replaces only the token that its caller has seen", "it replaces any record";
+    EachReturnRemoves, "confirmed-record-left", in "early-record",
+        "each call that returns without a start removes its record", "it leaves a record that was confirmed";
+    RemovalsNameTheToken, "any-record-removed", in "early-record",
+        "a removal names the caller's own tokens", "it removes any record";
+    RemovalsAreRetried, "removal-not-retried", in "early-record",
+        "a caller retries a removal that has timed out", "it returns";
+    FormerHoldersRemoveToo, "removal-needs-the-lock", in "early-record",
+        "without the lock, a caller removes a record that was stored under it", "it removes nothing";
+    LateWritesAreLeft, "late-write-removed", in "early-record",
+        "it removes no other, which 0.3.0 may have adopted", "it removes all its records";
+    RecordedJobsStartWhileHeld, "late-recorded-start", in "early-record",
+        "a recorded job starts while its caller holds the lock", "it may start after the lock was lost";
+    RecordsArePutBackAtOnce, "record-put-back-late", in "early-record",
+        "a holder puts its record back with its lock", "it does so when the job has finished";
+    StartNotesArePutBack, "note-not-put-back", in "early-record",
+        "a holder puts its start note back with its lock", "it puts back only the record";
 }
 
 impl Rule {
