@@ -288,3 +288,21 @@ fn a_record_has_the_machine_s_offsets_from_utc_unless_the_schedule_names_a_zone(
         );
     }
 }
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: ETXTBSY")]
+fn a_payment_whose_program_is_just_being_written_stays_due() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    machine.install("/bin/true", "pay", "755");
+    let pay = || machine.redsync("once --every 1d --at-most-once pay ./pay".split(' '));
+    let writing = std::fs::File::options()
+        .append(true)
+        .open(machine.path("pay"));
+
+    pay().exits(126);
+
+    drop(writing.unwrap());
+    pay().stderr_is("");
+    pay().stderr_has("ran on");
+}

@@ -241,6 +241,11 @@ impl Wait {
         }
     }
 
+    /// Returns true if the wait has a limit that also interrupts its first try.
+    pub(crate) fn is_deadline(&self) -> bool {
+        matches!(self.limit, WaitLimit::UpTo(_)) && !self.first_try_may_outlast()
+    }
+
     /// Returns true if the wait has a limit that does not interrupt its first try.
     pub(crate) fn first_try_may_outlast(&self) -> bool {
         matches!(self.limit, WaitLimit::UpTo(limit)

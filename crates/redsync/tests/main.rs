@@ -60,6 +60,7 @@ mod jobs {
     mod full_server;
     mod once;
     mod schedules;
+    mod unstarted;
 }
 
 mod lock {

@@ -87,6 +87,11 @@ impl Front {
         self.address.port()
     }
 
+    /// Adds [`Quirk::Refuses`], also for the connections that are open.
+    pub fn refuse_from_now(&self, command: &'static str, error: &'static str) {
+        self.shared.add_refusal(Quirk::Refuses(command, error));
+    }
+
     /// Returns how often clients have sent a command, such as `HELLO`. Includes refused ones, but
     /// no calls inside scripts.
     pub fn command_count(&self, name: &str) -> u64 {

@@ -72,37 +72,70 @@ pub(crate) async fn release(
 
 /// Runs the command while the client holds the locks, with `variables` in its environment.
 pub(crate) async fn run_under(
-    mut held: RunLock<'_>,
+    held: RunLock<'_>,
     args: &RunArgs,
     variables: &[(&str, String)],
     reaper: &Reaper,
     signals: &mut Signals,
 ) -> Result<Ended, Failure> {
-    let job_signals = JobSignals::listen()?;
-    if !held.expect_command() {
-        // The watchdog ended while redsync waited for the lock.
-        held.watchdog = watchdog(args, held.report);
-        held.expect_command();
+    let started = Started::new(held, args, variables, reaper)?;
+    started.supervise(reaper, signals).await
+}
+
+/// A command that has begun.
+pub(crate) struct Started<'a> {
+    held: RunLock<'a>,
+    child: Child,
+    job_signals: JobSignals,
+}
+
+impl<'a> Started<'a> {
+    /// Starts the command. After an error, no part of it has run.
+    pub(crate) fn new(
+        mut held: RunLock<'a>,
+        args: &RunArgs,
+        variables: &[(&str, String)],
+        reaper: &Reaper,
+    ) -> Result<Self, Failure> {
+        let job_signals = JobSignals::listen()?;
+        if !held.expect_command() {
+            // The watchdog ended while redsync waited for the lock.
+            held.watchdog = watchdog(args, held.report);
+            held.expect_command();
+        }
+
+        match Child::spawn(args, held.guards, variables, &held.watchdog, held.report) {
+            Ok(child) => {
+                reaper.exclude(child.group.leader);
+                held.send_deadline();
+                Ok(Self {
+                    held,
+                    child,
+                    job_signals,
+                })
+            }
+            Err(failure) => {
+                held.watchdog.dismiss(reaper);
+                Err(failure)
+            }
+        }
     }
 
-    match Child::spawn(args, held.guards, variables, &held.watchdog, held.report) {
-        Ok(child) => {
-            reaper.exclude(child.group.leader);
-            held.send_deadline();
+    /// Waits for the command's end.
+    pub(crate) async fn supervise(
+        self,
+        reaper: &Reaper,
+        signals: &mut Signals,
+    ) -> Result<Ended, Failure> {
+        let held = self.held;
+        let mut job = Job::new(self.child.tree.clone(), self.job_signals, &held);
+        let ended = supervise(self.child, &mut job, &held, signals).await;
+        job.finish();
 
-            let mut job = Job::new(child.tree.clone(), job_signals, &held);
-            let ended = supervise(child, &mut job, &held, signals).await;
-            job.finish();
-
-            if ended.is_ok() {
-                held.watchdog.dismiss(reaper);
-            }
-            ended
-        }
-        Err(failure) => {
+        if ended.is_ok() {
             held.watchdog.dismiss(reaper);
-            Err(failure)
         }
+        ended
     }
 }
 

@@ -45,6 +45,7 @@ pub(crate) mod prefixed;
 pub(crate) mod recent_lateness;
 #[cfg(feature = "redis")]
 pub(crate) mod redis;
+pub(crate) mod replica_wait;
 #[cfg(feature = "sqlite")]
 pub(crate) mod sqlite;
 pub(crate) mod url;
@@ -86,9 +87,6 @@ use crate::protocol::{LockName, Token};
 /// not count against it.
 #[cfg(any(feature = "redis", feature = "sqlite"))]
 pub(crate) const CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
-
-/// How long a node waits for its replicas in one call of [`Node::replicate`].
-pub(crate) const REPLICATION_TIME: Duration = Duration::from_secs(2);
 
 /// If a timer fires later than this, the process has stalled.
 pub(crate) const STALL: Duration = Duration::from_millis(50);
@@ -316,9 +314,12 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
         self.inner()?.server_run()
     }
 
-    /// Returns a future that succeeds once the connected replicas have the lease `name`, which the node has
-    /// just granted. It fails after 2 s at most, and the client then calls again. `None` if the node
-    /// knows of no replicas, which is the default.
+    /// Returns a future that succeeds once the connected replicas have all that the node has granted, such as
+    /// the lease `name`. The client also calls this before it acquires that lease, to test the replicas.
+    /// `None` if the node knows of no replicas, which is the default.
+    ///
+    /// If the replicas lag, the future should fail after about 2 s, and the client then calls again. That of
+    /// a `RedisNode` lasts for as long as the client wants to wait, unless a wrapper moves it to another task.
     fn replicate<'a>(&'a self, name: &'a LockName) -> Option<Answer<'a, ()>> {
         self.inner()?.replicate(name)
     }

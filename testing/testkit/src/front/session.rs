@@ -17,6 +17,8 @@ use crate::resp::{self, Frame};
 pub(super) struct Shared {
     ports: Vec<u16>,
     quirks: Vec<Quirk>,
+    /// Refusals that were added while the front ran.
+    later: Mutex<Vec<Quirk>>,
     prelude: Option<String>,
     /// For the hash of a client's script, the hash of that script with the prelude.
     hashes: Mutex<HashMap<Vec<u8>, Vec<u8>>>,
@@ -29,10 +31,15 @@ impl Shared {
         Self {
             ports,
             quirks: quirks.to_vec(),
+            later: Mutex::default(),
             prelude: lua::prelude(quirks),
             hashes,
             counts,
         }
+    }
+
+    pub(super) fn add_refusal(&self, refusal: Quirk) {
+        locked(&self.later).push(refusal);
     }
 
     pub(super) fn count(&self, name: &str) -> u64 {
@@ -100,8 +107,10 @@ impl Session<'_> {
                 .or_default() += 1;
             let has_subscribed = self.downstream.has_subscribed.load(Ordering::SeqCst);
             let quirks = self.shared.quirks.iter();
+            let later = locked(&self.shared.later).clone();
             let reply = match quirks
                 .clone()
+                .chain(&later)
                 .find_map(|quirk| quirk.objection(&command, has_subscribed))
             {
                 Some(Interception::Close) => return Ok(()),

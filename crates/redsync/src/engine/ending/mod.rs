@@ -33,6 +33,7 @@
 //! | the runtime ends first | [`orphans`] |
 
 pub(crate) mod background;
+mod cleanup;
 pub(crate) mod minimum_hold;
 pub(crate) mod orphans;
 pub(crate) mod release;

@@ -23,10 +23,11 @@ use std::time::{Duration, Instant};
 use tokio::runtime;
 
 use super::background::BackgroundRelease;
+use crate::engine::Engine;
 use crate::engine::lock_order::Ordered;
 use crate::events;
 use crate::protocol::LockName;
-use crate::runtime::cold;
+use crate::runtime::cold::{self, Cold};
 use crate::runtime::connection_owners;
 use crate::runtime::exit::{self, Unfinished};
 use crate::runtime::fallback::fallback_runtime;
@@ -112,6 +113,26 @@ impl OrphanedReleases {
             .on_outcome
             .is_some()
             .then(|| (token_state.name(), expiry));
+        let name = token_state.name().clone();
+
+        self.resume(&token_state.engine, ended, warning, move |progress| {
+            Box::pin(async move {
+                release.state.engine.connect(Some(&name)).await;
+                release.send(Some(progress)).await;
+                // Repeats it on the nodes that may still have the lease.
+                release.follow_up().await;
+            })
+        });
+    }
+
+    /// Runs what `send` returns in the fallback runtime, and makes the exit wait for it.
+    pub(super) fn resume(
+        self: Arc<Self>,
+        engine: &Engine,
+        ended: Option<runtime::Id>,
+        warning: Option<(LockName, Duration)>,
+        send: impl FnOnce(OrphanReport) -> Cold<'static, ()>,
+    ) {
         let Some(fallback) = fallback_runtime() else {
             if let Some((name, expiry)) = &warning {
                 events::unsent(name, *expiry);
@@ -121,30 +142,20 @@ impl OrphanedReleases {
 
         let number = self.state.lock().add(ended, warning);
         exit::wait_for(Arc::<Self>::downgrade(&self));
-        let progress = OrphanReport {
+        let sending = send(OrphanReport {
             orphaned_releases: self,
             number,
             is_decided: false,
-        };
+        });
 
-        let counted_task = token_state.engine.tasks.count_task();
         let sending = async move {
             // The connections of that runtime have ended with it.
             if let Some(ended) = ended {
                 connection_owners::evict(ended);
             }
-            token_state
-                .engine
-                .connect(Some(&token_state.config.claim.name))
-                .await;
-            release.send(Some(progress)).await;
-            // Repeats it on the nodes that may still have the lease.
-            release.follow_up().await;
+            _ = tokio::time::timeout(ORPHAN_TIMEOUT, sending).await;
         };
-        cold::spawn_in(
-            fallback,
-            counted_task.during(async { _ = tokio::time::timeout(ORPHAN_TIMEOUT, sending).await }),
-        );
+        cold::spawn_in(fallback, engine.tasks.count_task().during(sending));
     }
 
     /// Blocks until the orphaned releases have finished, until the nodes are silent, or until their

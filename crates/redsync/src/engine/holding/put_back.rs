@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use tokio::sync::Notify;
+
 use crate::engine::Engine;
 use crate::engine::holding::extend::ExtensionRequest;
 use crate::engine::lock_order::Ordered;
@@ -26,6 +28,7 @@ pub(crate) struct Notices {
     count: AtomicU32,
     /// For each node, the latest flush and the latest other notice.
     latest: Ordered<Vec<Notice>>,
+    added: Notify,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +45,18 @@ impl Notices {
     #[inline]
     pub(crate) fn count(&self) -> u32 {
         self.count.load(Ordering::SeqCst)
+    }
+
+    /// Waits until the count is no longer `known`, and returns it.
+    pub(crate) async fn after(&self, known: u32) -> u32 {
+        loop {
+            // Created before the check, so that it misses no notice.
+            let added = self.added.notified();
+            if self.count() != known {
+                return self.count();
+            }
+            added.await;
+        }
     }
 
     /// Returns true if the waiters begin to hold back. They do so at most half of the time, because flushes in
@@ -85,6 +100,7 @@ impl Watcher for Engine {
             for guard in self.renewer.all_guards() {
                 guard.put_back_soon(Duration::ZERO);
             }
+            self.notices.added.notify_waiters();
             // A flush has removed their queue entries too.
             if let Some(listeners) = self.listeners.get().filter(|_| holds_waiters_back) {
                 listeners[node].interrupted();

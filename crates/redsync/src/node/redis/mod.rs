@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use self::config::address;
 use self::config::credentials::CredentialsFn;
-use self::connection::memory::replicas::replicate_record;
+use self::connection::memory::confirmation::await_replicas;
 use self::dialect::client::Client;
 use self::dialect::{info, replies};
 use self::doctor::examine::{Examination, examine};
@@ -277,7 +277,7 @@ impl Node for RedisNode {
         }
         Some(Box::pin(async move {
             match self.route.server(name).await? {
-                Some(server) => replicate_record(&server, name).await,
+                Some(server) => await_replicas(&server, name).await,
                 None => Ok(()),
             }
         }))

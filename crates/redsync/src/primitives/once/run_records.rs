@@ -57,6 +57,8 @@ pub(super) struct Due {
     pub(super) is_called: bool,
     /// The first time after the last run, if a node has the record of a run with the same schedule.
     pub(super) missed_since: Option<u64>,
+    /// Which of a schedule's two record names the run will take.
+    pub(super) place: usize,
     pub(super) guess: Option<Guess>,
 }
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::recording::Permit;
 use super::run_records::{
     Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, node_clock, or_name_fault,
 };
@@ -99,6 +100,7 @@ impl RunRecords {
                 due.missed_since = due.missed_since.max(Some(last.until));
             }
 
+            due.place = time.place_among(stored.runs).unwrap_or_default();
             votes.push(vote);
             match JobVote::decide(&votes, quorum) {
                 Some(JobVote::Ran) => return Ok(JobStatus::Done(self.last_run(stored, time))),
@@ -259,14 +261,16 @@ pub(super) fn record_token(
 }
 
 /// Writes the record of `time` to one node. A node that has recorded this time or a later one keeps
-/// its records. Returns the name of the latest.
+/// its records, unless this one is `early`. Returns the name of the latest.
 pub(super) async fn write_record(
     node: &dyn Node,
     job: &LockName,
     time: ScheduledTime,
     mut claim: Claim,
     at_most_once: bool,
+    early: Option<Permit<'_>>,
 ) -> Result<LockName, NodeFault> {
+    let permit = early.unwrap_or(&|_| Ok(()));
     // Retry if another caller's late write takes the name first.
     for _ in 0..3 {
         let NodeRecords {
@@ -279,12 +283,14 @@ pub(super) async fn write_record(
             return Err(clock_behind_fault(time, clock));
         }
 
-        let Some(place) = time.place_among(runs) else {
-            let latest = ScheduledTime::latest(runs).map_or(0, |(index, _)| index);
-            return Ok(names[latest].clone());
+        let place = match (time.place_among(runs), ScheduledTime::latest(runs)) {
+            (Some(place), _) => place,
+            (None, Some((index, last))) if early.is_some() && last.time == time.time => index,
+            (None, latest) => return Ok(names[latest.map_or(0, |(index, _)| index)].clone()),
         };
 
         if let (Some(older), Some(_)) = (&holders[place], runs[place]) {
+            permit(&names[place])?;
             node.release(
                 &names[place],
                 &or_name_fault(Token::from_text(older.token()))?,
@@ -295,6 +301,7 @@ pub(super) async fn write_record(
 
         claim.name = names[place].clone();
         claim.expiry = or_name_fault(Expiry::new(time.record_expiry(clock)))?;
+        permit(&claim.name)?;
         if let Acquired::Granted(_) = node.acquire(&claim).await? {
             return Ok(claim.name);
         }

@@ -1,9 +1,11 @@
 //! Implements one run of a job, from the caller's turn to the record of its outcome.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::early_record::{EarlyRecord, Unstarted};
 use super::notes::AttemptLog;
-use super::run_records::{Guess, RunRecords};
+use super::run_records::{Guess, Rule, RunRecords};
 use crate::error::{Error, Lost};
 use crate::events;
 use crate::lock::guard::Guard;
@@ -65,6 +67,23 @@ impl Turn {
         released
     }
 
+    /// Returns a future that makes the job due again, although it was recorded by
+    /// [`at_most_once`](crate::Once::at_most_once). Await it only if no part of the work has begun, and before
+    /// you release the lock. For any other job, it does nothing.
+    ///
+    /// The future does not borrow the turn, so it outlasts [`split`](Turn::split).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoQuorum`] if the record cannot be removed for as long as the lock's expiry.
+    ///
+    /// # Cancel safety
+    ///
+    /// If dropped midway, the record may be removed or not.
+    pub fn withdraw(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        self.record.withdraw()
+    }
+
     /// The failure reason that is noted when the work returns an error. The error's own text may
     /// contain secrets.
     pub(super) const ERROR: &str = "it returned an error";
@@ -72,7 +91,9 @@ impl Turn {
     /// Releases the lock after work that has failed.
     pub(super) async fn fail(self, reason: &str) -> Result<(), Error> {
         // The lock is released in any case.
-        _ = self.record.put_back().await;
+        if let Some(early) = self.record.standing() {
+            _ = early.put_back().await;
+        }
         let Some(log) = &self.record.log else {
             return self.guard.unlock().await;
         };
@@ -165,11 +186,8 @@ pub(crate) struct PendingRecord {
     pub(super) began: Instant,
     pub(crate) scheduled: Duration,
     pub(crate) guess: Option<Guess>,
-    /// With `at_most_once`: until when the record that was written before the work keeps the job
-    /// from being due.
-    pub(super) recorded_until: Option<Instant>,
-    /// How often the nodes had reported a loss of data before that.
-    pub(super) notices_before: u32,
+    /// With `at_most_once`, the record that was written before the work.
+    pub(super) early: Option<Arc<EarlyRecord>>,
     pub(super) log: Option<AttemptLog>,
 }
 
@@ -208,20 +226,36 @@ impl PendingRecord {
     /// Records the job after the work, unless a record from before the work still keeps it from
     /// being due.
     pub(crate) async fn write(&self) -> Result<(), Error> {
-        match self.recorded_until {
-            Some(end) if self.records.engine.clock.now() < end => self.put_back().await,
+        let is_current = match self.records.rule {
+            Rule::Period(period) => self.records.engine.clock.now() < self.began + period.length(),
+            Rule::Time(_) => true,
+        };
+        match self.standing() {
+            // The release must not overtake the record's return after a loss of data.
+            Some(early) if is_current => early.put_back().await,
             _ => self.records.write(self.began).await,
         }
     }
 
-    /// Writes the record from before the work again, if a node has lost data since. The lock has outlasted
-    /// that, and a caller that waits for it would repeat the job.
-    async fn put_back(&self) -> Result<(), Error> {
-        let has_news = self.records.engine.notices.count() != self.notices_before;
-        if self.recorded_until.is_some() && has_news {
-            self.records.write(self.began).await?;
+    /// Returns the record from before the work, unless it was withdrawn.
+    fn standing(&self) -> Option<&EarlyRecord> {
+        self.early.as_deref().filter(|early| !early.is_withdrawn())
+    }
+
+    /// See [`Turn::withdraw`].
+    pub(crate) fn withdraw(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let (early, began) = (self.early.clone(), self.began);
+        async move {
+            match early {
+                Some(early) => early.withdraw(began).await,
+                None => Ok(()),
+            }
         }
-        Ok(())
+    }
+
+    /// Returns what the work must [begin](Unstarted::begin) with, because the lock may be lost just before.
+    pub(crate) fn unstarted(&self) -> Unstarted {
+        Unstarted::new(self.early.clone())
     }
 }
 

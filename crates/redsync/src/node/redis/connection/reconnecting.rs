@@ -155,6 +155,10 @@ impl ReconnectingConnection {
         })
     }
 
+    pub(crate) fn has_awaited_replicas(&self) -> bool {
+        self.replicas.get().is_some()
+    }
+
     /// Returns the open connection, if there is one.
     #[inline]
     pub(crate) fn current(&self) -> Option<Arc<Connection>> {

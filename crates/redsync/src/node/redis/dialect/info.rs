@@ -21,6 +21,8 @@ pub(crate) struct ServerInfo {
     replication_id: String,
     /// `None` if the server hides its command statistics, or if the client has not asked for them.
     command_counts: Option<CommandCounts>,
+    /// False if the server hides its replication.
+    pub(crate) has_role: bool,
     is_replica: bool,
     /// True for a primary that was a replica in its previous INFO.
     was_replica: bool,
@@ -80,6 +82,7 @@ impl ServerInfo {
             generation: 0,
             replication_id: replication_id.to_owned(),
             command_counts: None,
+            has_role: field(replication, "role").is_some(),
             is_replica: field(replication, "role") == Some("slave"),
             was_replica: false,
             has_backlog: field(replication, "repl_backlog_active") == Some("1"),
@@ -317,30 +320,6 @@ impl ServerInfo {
 pub(crate) fn replica_count(info: &str) -> usize {
     let count = field(info, "connected_slaves").and_then(|count| count.parse().ok());
     count.unwrap_or_default()
-}
-
-/// Returns how far a primary's stream of writes reaches, or 0 if it does not say.
-pub(crate) fn written_offset(replication: &str) -> u64 {
-    field(replication, "master_repl_offset")
-        .and_then(|offset| offset.parse().ok())
-        .unwrap_or(0)
-}
-
-/// Counts the replicas that could take over, and have confirmed the writes up to `offset`. A tool that only copies the
-/// stream, as `redis-cli --replica` does, announces no port. A proxy may hide both the port and the address.
-pub(crate) fn synchronised_replicas(replication: &str, offset: u64) -> u32 {
-    let is_synchronised = |line: &&str| {
-        let is_tool = line.contains(",port=0,") && !line.contains("ip=0.0.0.0,");
-        let reached = line
-            .split(',')
-            .find_map(|part| part.strip_prefix("offset=")?.parse().ok());
-        line.starts_with("slave")
-            && line.contains("state=online")
-            && !is_tool
-            && offset <= reached.unwrap_or(0)
-    };
-    let count = replication.lines().filter(is_synchronised).count();
-    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// Returns the command for [`has_kept_data`].

@@ -13,6 +13,7 @@ pub(crate) mod keys;
 pub(crate) mod ledger;
 pub(crate) mod product;
 pub(crate) mod pushes;
+pub(crate) mod replication;
 pub(crate) mod replies;
 pub(crate) mod retries;
 pub(crate) mod risky_settings;

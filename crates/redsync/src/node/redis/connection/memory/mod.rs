@@ -4,7 +4,9 @@
 //! primary, `replicas` waits for replication, and `slot_owner` serves resharding. Without it, `watch`
 //! keeps what the handshakes have shown: a change in the `history`, whether a `local_server` is the first,
 //! and the `dating` of a promotion, which `known_dates` remembers. `shared_readings` lets callers share a reading of the uptime.
+//! `confirmation` waits until the replicas have a job's record.
 
+pub(crate) mod confirmation;
 mod dating;
 pub(crate) mod epoch;
 pub(crate) mod history;

@@ -1,5 +1,5 @@
-//! Waits until replicas have a lease: each lease with `?replicas=N`, and otherwise the record of a job that
-//! runs at most once.
+//! Calls `WAIT`: for each lease with `?replicas=N`, and for the [`confirmation`](super::confirmation) of a
+//! job's record.
 //!
 //! `WAIT` reports how many replicas have received the last write of its own connection, and blocks
 //! that connection. So it has a connection of its own, which first writes a small key. Replication
@@ -11,78 +11,13 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 
-use crate::node::fault::UNREPLICATED;
+use crate::node::NodeFault;
 use crate::node::overdue::Overdue;
 use crate::node::redis::connection::exchange::{Exchange, Executing};
-use crate::node::redis::connection::reconnecting::{DEMOTED, ReconnectingConnection};
+use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::node::redis::dialect::client::{Command, Reply};
-use crate::node::redis::dialect::faults::is_command_refusal;
-use crate::node::redis::dialect::info::{synchronised_replicas, written_offset};
-use crate::node::redis::dialect::keys::{Keys, marker_in_slot};
-use crate::node::redis::dialect::replies::{text, unexpected};
-use crate::node::{NodeFault, REPLICATION_TIME};
-use crate::protocol::LockName;
-
-/// Waits briefly until all connected replicas have the record `name`. Succeeds at once if the server hides its
-/// replicas, or refuses to wait for them.
-pub(crate) async fn replicate_record(
-    primary: &ReconnectingConnection,
-    name: &LockName,
-) -> Result<(), NodeFault> {
-    if primary.server_info().await?.is_none() {
-        return Ok(());
-    }
-    // Not the handshake's count, because replicas come and go.
-    let replication = replication(primary).await?;
-    let connected = synchronised_replicas(&replication, 0);
-    if connected == 0 {
-        return Ok(());
-    }
-
-    let key = Keys::new(name).replicated().concat();
-    let is_elsewhere = |code: &str| code == TAKEN_OVER || DEMOTED.contains(&code);
-    let (replicas, goal) = (primary.replicas(), (connected, REPLICATION_TIME));
-    let confirmed = match replicas.server.connection().await {
-        Ok(_) => replicas.wait(primary, &key, false, goal).await,
-        // The server may be full, or have a new password.
-        Err(_) => poll(primary, written_offset(&replication), connected).await,
-    };
-    match confirmed {
-        Ok(confirmed) if confirmed < connected => Err(NodeFault::refused(
-            UNREPLICATED,
-            format!("only {confirmed} of its {connected} replicas have the run's record, so a failover could repeat the job"),
-        )
-        .with_fix("check the replicas with INFO replication, and call the job again")),
-        Err(fault) if !is_command_refusal(&fault) || fault.code().is_some_and(is_elsewhere) => Err(fault),
-        _ => Ok(()),
-    }
-}
-
-/// Returns how many replicas have reached `offset`, once that is `needed`, or after [`REPLICATION_TIME`]. Unlike
-/// `WAIT`, it does not block the connection. But replicas report their offset only once a second.
-async fn poll(
-    primary: &ReconnectingConnection,
-    offset: u64,
-    needed: u32,
-) -> Result<u32, NodeFault> {
-    let mut confirmed = 0;
-    for _ in 0..POLLS {
-        tokio::time::sleep(REPLICATION_TIME / POLLS).await;
-        confirmed = synchronised_replicas(&replication(primary).await?, offset);
-        if confirmed >= needed {
-            break;
-        }
-    }
-    Ok(confirmed)
-}
-
-async fn replication(primary: &ReconnectingConnection) -> Result<String, NodeFault> {
-    text(
-        primary
-            .execute(Command::new("INFO").arg("replication"))
-            .await,
-    )
-}
+use crate::node::redis::dialect::keys::marker_in_slot;
+use crate::node::redis::dialect::replies::unexpected;
 
 /// Confirms leases on a server's replicas.
 pub(crate) struct Replicas {
@@ -123,7 +58,7 @@ impl Replicas {
 
         let needed = primary.address().replicas;
         let confirmed = self
-            .wait(primary, &key, importing.is_some(), (needed, WAIT_TIMEOUT))
+            .wait(primary, &key, importing.is_some(), needed)
             .await?;
         if confirmed >= needed {
             return Ok(());
@@ -134,13 +69,13 @@ impl Replicas {
         Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
     }
 
-    /// Returns how many replicas have all writes so far, once that is `needed`, or after `limit`.
-    async fn wait(
+    /// Returns how many replicas have all writes so far, once that is `needed`, or after [`WAIT_TIMEOUT`].
+    pub(super) async fn wait(
         &self,
         primary: &ReconnectingConnection,
         key: &str,
         is_importing: bool,
-        (needed, limit): (u32, Duration),
+        needed: u32,
     ) -> Result<u32, NodeFault> {
         let Some(connection) = primary.current() else {
             return Err(NodeFault::disconnected("the connection broke"));
@@ -153,7 +88,7 @@ impl Replicas {
             // While this caller waited for its turn, another one may have given the connection up.
             match primary.current() {
                 Some(present) if Arc::ptr_eq(&present, &connection) => {
-                    self.count(key, is_importing, run_id, (needed, limit)).await
+                    self.count(key, is_importing, run_id, needed).await
                 }
                 _ => Err(NodeFault::disconnected("the connection broke")),
             }
@@ -179,16 +114,12 @@ impl Replicas {
         key: &str,
         is_importing: bool,
         run_id: &str,
-        (needed, limit): (u32, Duration),
+        needed: u32,
     ) -> Result<u32, NodeFault> {
-        let write = Command::new("SET")
-            .arg(key)
-            .arg("")
-            .arg("PX")
-            .number(KEY_EXPIRY);
+        let write = write_briefly(key);
         let wait = Command::new("WAIT")
             .number(needed.into())
-            .number(limit.as_millis() as u64);
+            .number(WAIT_TIMEOUT.as_millis() as u64);
 
         // SAFETY RULE (protocol §10): `WAIT` covers only the writes of its own connection.
         let connection = self.server.connection().await?;
@@ -213,10 +144,7 @@ impl Replicas {
             .is_none_or(|server_info| server_info.run_id() != run_id)
         {
             self.server.disconnect();
-            return Err(NodeFault::refused(
-                TAKEN_OVER,
-                "another server has just taken over",
-            ));
+            return Err(taken_over());
         }
 
         match replicas? {
@@ -263,12 +191,20 @@ impl Rounds {
     }
 }
 
-const POLLS: u32 = 8;
+/// Returns a write that only serves to be replicated.
+pub(super) fn write_briefly(key: &str) -> Command {
+    let write = Command::new("SET").arg(key).arg("");
+    write.arg("PX").number(KEY_EXPIRY)
+}
+
+pub(super) fn taken_over() -> NodeFault {
+    NodeFault::refused(TAKEN_OVER, "another server has just taken over")
+}
 
 const TAKEN_OVER: &str = "FAILOVER";
 
 /// How long the key for `WAIT` lasts, in milliseconds.
 const KEY_EXPIRY: u64 = 100;
 
-/// The timeout of `WAIT` for a lease. Meanwhile, other leases wait for the next round.
-const WAIT_TIMEOUT: Duration = Duration::from_millis(250);
+/// The timeout of `WAIT`. Meanwhile, other callers wait for the next round.
+pub(super) const WAIT_TIMEOUT: Duration = Duration::from_millis(250);
