@@ -229,6 +229,10 @@ impl EarlyRecord {
             return Some(());
         }
 
+        // It withdraws the record of its own last try first.
+        if found.is_some_and(|Token(owner, _)| owner != who) {
+            return None;
+        }
         let request = Request {
             removes: Vec::from_iter(found),
             stores: Some(token),
@@ -277,7 +281,7 @@ impl EarlyRecord {
 
     fn apply(self, server: &mut Server, request: &Request) {
         let removes_any = match request.stores {
-            Some(_) => !self.keeps(Rule::ReplacingNamesTheToken),
+            Some(_) => !self.keeps(Rule::RecordsAreNotReplaced),
             None => !self.keeps(Rule::RemovalsNameTheToken),
         };
         server

@@ -344,9 +344,9 @@ rules! {
     RereadsCheckTheToken, "any-record-reread", in "early-record",
         "that read must find the caller's own token", "any record will do";
     RecordsAreNotAdopted, "record-adopted", in "early-record",
-        "a caller replaces a record that it finds when it writes", "it takes that record for its own";
-    ReplacingNamesTheToken, "any-record-replaced", in "early-record",
-        "a write replaces only the token that its caller has seen", "it replaces any record";
+        "a caller does not start on another's record that it finds when it writes", "it takes that record for its own";
+    RecordsAreNotReplaced, "any-record-replaced", in "early-record",
+        "a write replaces no record of another caller", "it replaces any record";
     EachReturnRemoves, "confirmed-record-left", in "early-record",
         "each call that returns without a start removes its record", "it leaves a record that was confirmed";
     RemovalsNameTheToken, "any-record-removed", in "early-record",

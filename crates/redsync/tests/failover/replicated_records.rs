@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use redsync::clock::{DrivenClock, TokioClock};
 use redsync::node::Node;
 use redsync::redis::RedisNode;
-use redsync::{ErrorKind, LockName, Once, Redsync};
+use redsync::{ErrorKind, LockName, Once, Redsync, Wait};
 use redsync_testkit::{Front, Proxy, RedisServer, ms, secs, wait_until};
 use tokio::task::JoinHandle;
 
@@ -282,6 +282,19 @@ async fn a_standby_probes_again_before_it_writes_the_record() {
     assert!(!has_record(&primary));
     replica.resume();
     assert!(soon(turn).await.unwrap().unwrap().is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_finds_the_lock_taken_does_not_wait_for_a_replica() {
+    let (primary, replica) = with_replica(RedisServer::start());
+    let redsync = client_for([primary.url()]);
+    let [job, _] = payments(&redsync);
+    let _guard = redsync.mutex("period").held().await;
+    replica.pause();
+
+    let error = job.wait(Wait::tries(1)).begin().await.unwrap_err();
+
+    assert_eq!(error.kind(), ErrorKind::Taken);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,8 +12,8 @@ use redsync::{ErrorKind, Once, Redsync};
 use redsync_testkit::{ms, secs};
 use tokio::time::sleep;
 
-use crate::support::client_on;
 use crate::support::scripted::{Kind, Request, Scripted};
+use crate::support::{assert_contains, client_on};
 
 const DAY: Duration = secs(24 * 3_600);
 
@@ -84,7 +84,7 @@ async fn a_record_that_may_have_come_after_the_lock_stays_and_is_listed_as_faile
 
         let error = job.clone().expiry(secs(1)).renew(false).begin().await;
 
-        assert_eq!(error.unwrap_err().kind(), ErrorKind::Lost);
+        assert_contains(&error.unwrap_err(), &["may keep the record"]);
         assert!(redsync.drain(secs(5)).await);
         assert!(job.is_done().await.unwrap());
         if let Some(listed) = redsync.job("pay").await.unwrap() {
@@ -159,7 +159,7 @@ async fn each_try_has_a_token_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_late_write_of_a_former_holder_does_not_serve_as_the_record() {
+async fn another_caller_s_record_is_neither_used_nor_replaced() {
     on_each_kind(async |job, node, _| {
         let former = job.begin().await.unwrap().unwrap();
         let mut writes = node.requests(&[Kind::Acquire]).into_iter();
@@ -181,20 +181,11 @@ async fn a_late_write_of_a_former_holder_does_not_serve_as_the_record() {
             }
         });
 
-        job.run(ready(Ok::<_, ()>(())))
-            .await
-            .unwrap()
-            .unwrap()
-            .unwrap();
+        let error = job.begin().await.unwrap_err();
 
-        let holder = node
-            .direct
-            .inspect(&late.name)
-            .await
-            .unwrap()
-            .holder
-            .unwrap();
-        assert_ne!(holder.token(), late.token.as_str());
+        assert_contains(&error, &["another caller has just recorded"]);
+        let holder = node.direct.inspect(&late.name).await.unwrap().holder;
+        assert_eq!(holder.unwrap().token(), late.token.as_str());
     })
     .await;
 }

@@ -113,7 +113,7 @@ impl OrphanedReleases {
             .on_outcome
             .is_some()
             .then(|| (token_state.name(), expiry));
-        let name = token_state.name().clone();
+        let name = token_state.name();
 
         self.resume(&token_state.engine, ended, warning, move |progress| {
             Box::pin(async move {

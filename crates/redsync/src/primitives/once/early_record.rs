@@ -15,14 +15,14 @@ use super::notes::{AttemptLog, EarlierNotes};
 use super::probe::{Probe, SHORTEST_PROBE, lacks_replicas};
 use super::recording::about_record;
 use super::run_records::{Due, RunRecords};
-use crate::error::{Error, Operation};
+use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::lock::guard::Guard;
 use crate::lock::lost::{LostSignal, unless_lost};
 use crate::node::fault::UNREPLICATED;
 use crate::node::replica_wait::{REPLICATION_TIME, ReplicaWait};
 use crate::node::{Applied, Claim, Node, NodeFault, Succession};
-use crate::protocol::{Instant, LockName, Token};
+use crate::protocol::{Instant, LockName, RequestTimeout, Token};
 use crate::sync::Mutex;
 
 /// A run that is due, and has yet to be recorded.
@@ -73,15 +73,17 @@ impl Start<'_> {
                 None => Ok(()),
             };
             unstarted.record = None;
+            if let Err(error) = withdrawn {
+                break error;
+            }
 
             let end = if lacks_replicas(&error) {
                 for_replicas
             } else {
                 for_nodes
             };
-            let may_retry = withdrawn.is_ok() && guard.is_valid();
             // After a shutdown, the caller still needs to know why the record is missing.
-            if !may_retry || engine.pause_before_retry(error.clone(), end).await.is_err() {
+            if !guard.is_valid() || engine.pause_before_retry(error.clone(), end).await.is_err() {
                 break error;
             }
         };
@@ -129,7 +131,9 @@ impl Start<'_> {
             let keeping = log.keep_crash(earlier);
             engine.timeout(guard.remaining() / 8, keeping).await;
         }
-        engine.timeout(guard.remaining() / 4, log.started()).await;
+        // The second try is for a connection that has just broken.
+        let noting = async { log.started().await || log.started().await };
+        engine.timeout(guard.remaining() / 4, noting).await;
     }
 }
 
@@ -239,8 +243,8 @@ impl EarlyRecord {
                 node.recall(name, &self.claim.token, Succession::HandOver, age);
             }
 
-            if !sent.is_empty() {
-                self.check_removal()?;
+            if !sent.is_empty() && !self.may_remove() {
+                return Err(self.may_remain(&sent));
             }
             let Err(error) = self.remove(&sent).await else {
                 return Ok(());
@@ -252,8 +256,10 @@ impl EarlyRecord {
             } else {
                 end.max(now + records.expiry())
             };
-            if let Err(error) = engine.pause_before_retry(error, end).await {
-                return if is_minority { Ok(()) } else { Err(error) };
+            match engine.pause_before_retry(error, end).await {
+                Ok(()) => {}
+                Err(_) if is_minority => return Ok(()),
+                Err(_) => return Err(self.may_remain(&sent)),
             }
         }
     }
@@ -261,11 +267,9 @@ impl EarlyRecord {
     /// SAFETY RULE (protocol §12): without the lock, remove only what a majority has stored in time. The next
     /// holder has then seen it, and skipped the job. If that runs 0.3.0, it takes a later write for the record
     /// of its own run.
-    fn check_removal(&self) -> Result<(), Error> {
-        if self.writes.lock().stored_in_time >= self.records.engine.quorum.majority() {
-            return Ok(());
-        }
-        Ok(self.lock.check()?)
+    fn may_remove(&self) -> bool {
+        let stored_in_time = self.writes.lock().stored_in_time;
+        stored_in_time >= self.records.engine.quorum.majority() || self.lock.is_valid()
     }
 
     /// Releases what was `sent`, and fails unless each node confirms that.
@@ -296,8 +300,23 @@ impl EarlyRecord {
         if errors.is_empty() {
             return Ok(());
         }
-        let job = Some(records.job.clone());
-        Err(about_record(engine.no_quorum(job, Operation::Lock, errors)))
+        Err(self.no_quorum(errors))
+    }
+
+    fn may_remain(&self, sent: &[(Arc<dyn Node>, LockName)]) -> Error {
+        let error = |(node, name): &(Arc<dyn Node>, LockName)| {
+            let fault = NodeFault::disconnected(
+                "it has stopped answering, and may keep the record of a run that has not started",
+            );
+            let fix = format!("if the next call skips the job, unlock {name} by force");
+            NodeError::failed(node.to_string(), fault.with_fix(fix))
+        };
+        self.no_quorum(sent.iter().map(error).collect())
+    }
+
+    fn no_quorum(&self, errors: Vec<NodeError>) -> Error {
+        let (job, engine) = (Some(self.records.job.clone()), &self.records.engine);
+        about_record(engine.no_quorum(job, Operation::Lock, errors))
     }
 
     pub(super) fn is_withdrawn(&self) -> bool {
@@ -375,11 +394,19 @@ impl Drop for Unstarted {
         engine.clean_up(move || {
             let (record, guard) = (Arc::clone(&record), Arc::clone(&guard));
             Box::pin(async move {
-                // If that fails, the note of the start shows the run as failed.
-                _ = record.withdraw(record.created).await;
+                // If this fails, the note of the start shows the run as failed.
+                let mut withdrawing = pin!(record.withdraw(record.created));
+                // A process that is exiting has no time for two round trips to a distant node.
+                let engine = &record.records.engine;
+                let withdrawn = engine
+                    .timeout(RequestTimeout::LEAST, &mut withdrawing)
+                    .await;
+
                 let guard = guard.lock().take();
-                if let Some(guard) = guard {
-                    _ = guard.unlock().await;
+                let unlocking = async { guard?.unlock().await.ok() };
+                match withdrawn {
+                    Some(_) => _ = unlocking.await,
+                    None => _ = tokio::join!(withdrawing, unlocking),
                 }
             })
         });

@@ -129,10 +129,15 @@ impl NewRecord {
 }
 
 /// What the write of a record that precedes the work asks before each change to a node. It gets the record's name.
-///
-/// SAFETY RULE (protocol §12): such a write replaces any other record of its run. The job was due under the
-/// lock, so that is a late write of a caller that has not started, and may yet withdraw it.
 pub(super) type Permit<'a> = &'a (dyn Fn(&LockName) -> Result<(), NodeFault> + Sync);
+
+/// Returns the fault of such a write if it finds another record of its run.
+///
+/// SAFETY RULE (protocol §12): it neither uses nor replaces that. Its caller may yet withdraw it, or may have
+/// done the job after a forced unlock.
+pub(super) fn recorded_by_another() -> NodeFault {
+    NodeFault::refused("NAME", "another caller has just recorded this run")
+}
 
 /// Makes `error` say that it is about a run's record, and not about the job's lock.
 pub(super) fn about_record(mut error: Error) -> Error {

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::recording::Permit;
+use super::recording::{Permit, recorded_by_another};
 use super::run_records::{
     Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, node_clock, or_name_fault,
 };
@@ -261,7 +261,7 @@ pub(super) fn record_token(
 }
 
 /// Writes the record of `time` to one node. A node that has recorded this time or a later one keeps
-/// its records, unless this one is `early`. Returns the name of the latest.
+/// its records. Returns the name of the latest.
 pub(super) async fn write_record(
     node: &dyn Node,
     job: &LockName,
@@ -283,10 +283,12 @@ pub(super) async fn write_record(
             return Err(clock_behind_fault(time, clock));
         }
 
-        let place = match (time.place_among(runs), ScheduledTime::latest(runs)) {
-            (Some(place), _) => place,
-            (None, Some((index, last))) if early.is_some() && last.time == time.time => index,
-            (None, latest) => return Ok(names[latest.map_or(0, |(index, _)| index)].clone()),
+        let Some(place) = time.place_among(runs) else {
+            if early.is_some() {
+                return Err(recorded_by_another());
+            }
+            let latest = ScheduledTime::latest(runs).map_or(0, |(index, _)| index);
+            return Ok(names[latest].clone());
         };
 
         if let (Some(older), Some(_)) = (&holders[place], runs[place]) {

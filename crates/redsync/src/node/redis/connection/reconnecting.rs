@@ -155,8 +155,9 @@ impl ReconnectingConnection {
         })
     }
 
-    pub(crate) fn has_awaited_replicas(&self) -> bool {
-        self.replicas.get().is_some()
+    /// Returns them only if something has waited for them before.
+    pub(crate) fn known_replicas(&self) -> Option<&Replicas> {
+        self.replicas.get().map(|replicas| &**replicas)
     }
 
     /// Returns the open connection, if there is one.

@@ -35,7 +35,7 @@ pub(crate) async fn await_replicas(
         return Ok(());
     };
     // Only a probe may go by the handshake, because replicas come and go.
-    if terms.is_probe && handshake.replicas == 0 && !primary.has_awaited_replicas() {
+    if terms.is_probe && handshake.replicas == 0 && primary.known_replicas().is_none() {
         return Ok(());
     }
 
@@ -51,9 +51,19 @@ pub(crate) async fn await_replicas(
         return Err(taken_over());
     }
 
-    let mut tally = Tally::new(first, began.elapsed());
+    // A replica may have left since the probe.
+    let recent = primary
+        .known_replicas()
+        .and_then(|it| *it.last_listed.lock());
+    let recent = recent.filter(|(_, at)| at.elapsed() < REPLICATION_TIME);
+    let mut tally = Tally::new(
+        &first,
+        recent.map_or(0, |(count, _)| count),
+        began.elapsed(),
+    );
     let mut wait_fault = None;
     while !tally.is_complete() {
+        *primary.replicas().last_listed.lock() = Some((tally.listed, Instant::now()));
         if wait_fault.is_some() {
             sleep(WAIT_TIMEOUT).await;
         } else {
@@ -130,10 +140,11 @@ struct Tally {
 }
 
 impl Tally {
-    fn new(first: Replication, answered: Duration) -> Self {
+    /// Counts by the `first` reading, before which so many replicas were `listed`.
+    fn new(first: &Replication, listed: usize, answered: Duration) -> Self {
         let mut tally = Self {
             first: first.clone(),
-            listed: 0,
+            listed,
             confirmed: 0,
             missing: 0,
             left_at: None,
@@ -237,7 +248,7 @@ mod tests {
                 lines.collect::<String>()
             ))
         };
-        let mut tally = Tally::new(parse(readings[0]), Duration::ZERO);
+        let mut tally = Tally::new(&parse(readings[0]), 0, Duration::ZERO);
         let mut verdicts = vec![tally.is_complete()];
         for (reading, number) in readings[1..].iter().zip(1..) {
             let at = Duration::from_millis(500 * number);
@@ -288,13 +299,19 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_that_has_left_since_the_probe_is_awaited_too() {
+        let first = Replication::parse("role:master\nmaster_repl_offset:100\n");
+        assert!(!Tally::new(&first, 1, Duration::ZERO).is_complete());
+    }
+
+    #[test]
     fn the_offsets_of_a_demoted_or_another_server_confirm_nothing() {
         let first = "role:master\nslave0:offset=7\nmaster_replid:a\nmaster_repl_offset:100\n";
         for later in [
             "role:slave\nmaster_replid:a\nmaster_repl_offset:100\n",
             "role:master\nslave0:offset=200\nmaster_replid:b\nmaster_repl_offset:200\n",
         ] {
-            let mut tally = Tally::new(Replication::parse(first), Duration::ZERO);
+            let mut tally = Tally::new(&Replication::parse(first), 0, Duration::ZERO);
             let later = Replication::parse(later);
             tally
                 .update(&later, REPLICATION_TIME, REPLICATION_TIME)
@@ -308,7 +325,7 @@ mod tests {
                        slave1:ip=::1,port=0,state=online,offset=0\n\
                        slave2:ip=0.0.0.0,port=0,state=online,offset=50\n\
                        master_repl_offset:100\n";
-        let tally = Tally::new(Replication::parse(section), Duration::ZERO);
+        let tally = Tally::new(&Replication::parse(section), 0, Duration::ZERO);
         assert_eq!((tally.missing, tally.needed_by_wait()), (1, 2));
     }
 }

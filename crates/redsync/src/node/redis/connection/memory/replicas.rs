@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use crate::node::NodeFault;
 use crate::node::overdue::Overdue;
@@ -23,11 +24,16 @@ use crate::node::redis::dialect::replies::unexpected;
 pub(crate) struct Replicas {
     /// A second connection, because `WAIT` blocks it.
     server: ReconnectingConnection,
+    /// How many replicas a confirmation has last seen, and when.
+    pub(super) last_listed: crate::sync::Mutex<Option<(usize, Instant)>>,
 }
 
 impl Replicas {
     pub(crate) fn new(server: ReconnectingConnection) -> Self {
-        Self { server }
+        Self {
+            server,
+            last_listed: crate::sync::Mutex::default(),
+        }
     }
 
     /// Waits until enough replicas have the lease that the server has just granted. `importing` is the
