@@ -304,11 +304,14 @@ impl EarlyRecord {
     }
 
     fn may_remain(&self, sent: &[(Arc<dyn Node>, LockName)]) -> Error {
+        // Another caller's record has the same name.
+        let owner = self.claim.token.owner().unwrap_or("this client");
         let error = |(node, name): &(Arc<dyn Node>, LockName)| {
             let fault = NodeFault::disconnected(
                 "it has stopped answering, and may keep the record of a run that has not started",
             );
-            let fix = format!("if the next call skips the job, unlock {name} by force");
+            let fix =
+                format!("if the next call says that it ran on {owner}, unlock {name} by force");
             NodeError::failed(node.to_string(), fault.with_fix(fix))
         };
         self.no_quorum(sent.iter().map(error).collect())
