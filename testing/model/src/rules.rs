@@ -97,14 +97,22 @@ rules! {
         "a holder puts its key back on a server that has forgotten it", "it waits for its renewal to fail";
     HoldersDialAgain, "no-redial", in "put-back",
         "a holder dials a broken connection again at once", "it finds a restart at its next renewal";
+    HoldersDialPastReplicas, "dials-end-at-a-replica", in "put-back",
+        "a holder that meets a replica goes on dialling", "an idle one stops there, and misses the promotion";
     FlushesAreAnnounced, "flush-unannounced", in "put-back",
         "the server announces a flush", "the holder finds it at its next renewal";
     StillHoldersIgnoreFlushes, "any-holder-after-a-flush", in "put-back",
         "a holder that does not renew ignores a flush", "it puts its key back then too";
     PausedCallersWriteNothing, "paused-callers-write", in "put-back",
         "a caller that the pause holds back writes no key", "it writes one that does not count";
+    PausedWaitersProposeAgain, "stale-proposal", in "put-back",
+        "a waiter that the pause holds back proposes the time of its next request", "it proposes the time of its arrival";
     WaitersHoldBack, "waiter-beats-holder", in "put-back",
         "a waiter holds back for a moment after a flush", "it asks at once";
+    RenewalsNeedTheirEntry, "grant-without-an-entry", in "put-back",
+        "a waiter's renewal gets no grant if its queue entry is gone", "it gets the free name";
+    UnsentRequestsHoldBack, "grant-after-the-dial", in "put-back",
+        "a request asks for no grant if a flush was found while it waited for its connection", "it is sent unchanged";
     PutBacksCheckTheCounter, "counter-ignored", in "put-back",
         "no key is put back if the fence counter shows another turn", "any free name is taken";
     ReleasesFollowPutBacks, "put-back-outlives-release", in "put-back",
