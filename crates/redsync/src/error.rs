@@ -217,6 +217,9 @@ pub enum NodeError {
         node: String,
         /// How long until its vote counts. `None` if the node does not report its uptime.
         wait: Option<Duration>,
+        /// An address of the node's name that does not answer, if that is the cause. It may lead to another
+        /// server, which has a holder.
+        silent_address: Option<std::net::SocketAddr>,
         /// The option that makes the wait longer than usual.
         #[doc(hidden)]
         prolonged_by: Option<&'static str>,
@@ -448,6 +451,7 @@ impl NodeError {
         Self::Withheld {
             node,
             wait,
+            silent_address: None,
             prolonged_by: None,
             may_be_test: false,
         }

@@ -32,6 +32,7 @@ mod failover {
     mod default_pause;
     mod jobs;
     mod put_back;
+    mod put_back_edges;
     mod replicas;
     mod replicated_records;
     mod restarted_nodes;

@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use redsync::inspect::{Inspection, NodeReport};
@@ -29,6 +30,8 @@ pub(crate) struct Withheld<'a> {
 pub(crate) enum Abstention {
     /// The node is new, or has restarted or failed over. It votes after this much more time.
     Restarted(Duration),
+    /// This address of the node's name does not answer. Another one votes after this much more time.
+    Silent(SocketAddr, Duration),
     /// The node is a replica. It would vote this long after its promotion.
     Replica(Duration),
     /// The vote is withheld as long as the node does not report its uptime, or refuses the write
@@ -70,7 +73,13 @@ impl<'a> Withheld<'a> {
             _ if self.client.is_replica(&report.node) => {
                 report.withheld_for(expiry).map(Abstention::Replica)
             }
-            _ => report.withheld_for(expiry).map(Abstention::Restarted),
+            _ => {
+                let time = report.withheld_for(expiry)?;
+                Some(match report.silent_address() {
+                    Some(address) => Abstention::Silent(address, time),
+                    None => Abstention::Restarted(time),
+                })
+            }
         }
     }
 
@@ -109,6 +118,7 @@ impl fmt::Display for Withheld<'_> {
         let mut by_seconds: BTreeMap<Reverse<u64>, Vec<&str>> = BTreeMap::new();
         let mut replicas = Vec::new();
         let mut silent = Vec::new();
+        let mut detours = Vec::new();
         for (node, why) in self.abstentions() {
             match why {
                 // Rounds to seconds, so that nodes that started together form one group.
@@ -120,6 +130,10 @@ impl fmt::Display for Withheld<'_> {
                         .unwrap_or(u64::MAX);
                     by_seconds.entry(Reverse(seconds)).or_default().push(node);
                 }
+                Abstention::Silent(address, time) => detours.push(format!(
+                    "{address} does not answer, so {node} grants no lock for another {}",
+                    in_words(time)
+                )),
                 Abstention::Replica(_) => replicas.push(node),
                 Abstention::UnknownUptime => silent.push(node),
             }
@@ -138,6 +152,8 @@ impl fmt::Display for Withheld<'_> {
         if let Some(last) = parts.last_mut() {
             last.extend([subject, NEW_OR_RESTARTED, ")"]);
         }
+
+        parts.append(&mut detours);
 
         let others = [
             ("replicas", replicas),

@@ -19,6 +19,8 @@ use crate::report::Report;
 pub(crate) struct WatchedNode {
     node: RedisNode,
     refusal: Mutex<Option<NodeFault>>,
+    /// The tokens whose put-back is under way, unless they have been released since.
+    returning: Mutex<Vec<Token>>,
     report: Report,
 }
 
@@ -28,6 +30,7 @@ impl WatchedNode {
             node,
             report,
             refusal: Mutex::new(None),
+            returning: Mutex::new(Vec::new()),
         }
     }
 
@@ -37,6 +40,18 @@ impl WatchedNode {
 
     pub(crate) fn refusal(&self) -> MutexGuard<'_, Option<NodeFault>> {
         self.refusal.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn returning(&self) -> MutexGuard<'_, Vec<Token>> {
+        self.returning
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns true if `token` was among those that are returning.
+    fn end_return(&self, token: &Token) -> bool {
+        let mut returning = self.returning();
+        returning.extract_if(.., |it| it == token).count() > 0
     }
 
     fn watch<'a, T: 'a>(&'a self, answer: Answer<'a, T>) -> Answer<'a, T> {
@@ -80,14 +95,18 @@ impl Node for WatchedNode {
     }
 
     fn extend<'a>(&'a self, claim: &'a Claim, if_free: IfFree) -> Answer<'a, Extended> {
+        let Some(cause) = claim.put_back_after() else {
+            return self.node.extend(claim, if_free);
+        };
+        self.returning().push(claim.token.clone());
         Box::pin(async move {
-            let extended = self.node.extend(claim, if_free).await?;
-            if let (Extended::Retaken, Some(cause)) = (&extended, claim.put_back_after()) {
+            let extended = self.node.extend(claim, if_free).await;
+            if self.end_return(&claim.token) && matches!(extended, Ok(Extended::Retaken)) {
                 let (name, node) = (&claim.name, &self.node);
                 let message = format!("put lock {name:?} back, which {node} had lost in a {cause}");
                 self.report.note("put_back", &message);
             }
-            Ok(extended)
+            extended
         })
     }
 
@@ -105,6 +124,7 @@ impl Node for WatchedNode {
         token: &'a Token,
         succession: Succession,
     ) -> Answer<'a, Released> {
+        self.end_return(token);
         self.node.release(name, token, succession)
     }
 

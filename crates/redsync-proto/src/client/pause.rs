@@ -5,6 +5,7 @@
 //! node reports under the failover guard. Locks, inspections and `doctor` all ask a [`PauseRule`].
 
 use core::cmp::Reverse;
+use core::net::SocketAddr;
 use core::time::Duration;
 
 use crate::words::Message;
@@ -34,6 +35,8 @@ pub struct ServerRun {
     /// The parameter `restart_guard` of the server's URL.
     #[doc(hidden)]
     pub restart_guard: Option<bool>,
+    /// An address that the client has passed to reach this server, because it did not answer, and how long ago.
+    pub silent_address: Option<(SocketAddr, Duration)>,
 }
 
 /// Which evidence makes a server pause. A later mode needs more of it from a node's handshakes.
@@ -176,7 +179,8 @@ impl PauseRule {
     }
 
     /// SAFETY RULE (protocol §10): a young server may have lost leases, unless it is the first. A
-    /// promoted one may also lack those that its former primary goes on granting.
+    /// promoted one may also lack those that its former primary goes on granting. And a silent
+    /// address may lead to another server, with leases of its own.
     fn shown_by(self, run: ServerRun) -> Pause {
         let whole = self.longest_lease.as_duration();
         let wait = whole.min(Self::LONGEST_WAIT);
@@ -191,6 +195,7 @@ impl PauseRule {
         };
         pause(run.age.filter(|_| !run.is_first), after_start)
             .max(pause(run.since_promotion, Self::RIVAL_TIME + wait))
+            .max(pause(run.silent_address.map(|(_, ago)| ago), wait))
     }
 }
 

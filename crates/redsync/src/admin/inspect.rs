@@ -204,6 +204,12 @@ impl NodeReport {
         rule.pause(self.run, self.uptime).left()
     }
 
+    /// Returns an address of the node's name that the client has passed because it did not answer, if that
+    /// makes the node pause.
+    pub fn silent_address(&self) -> Option<std::net::SocketAddr> {
+        Some(self.run?.silent_address?.0)
+    }
+
     /// Returns true if the server may have started or been promoted within `time`. Only the `redsync` command
     /// uses this.
     #[doc(hidden)]

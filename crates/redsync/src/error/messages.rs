@@ -277,7 +277,11 @@ fn wait_if_all_restarted(nodes: &[NodeError]) -> Option<Duration> {
     nodes
         .iter()
         .try_fold(Duration::ZERO, |longest, node| match node {
-            NodeError::Withheld { wait, .. } => wait.map(|wait| wait.max(longest)),
+            NodeError::Withheld {
+                wait,
+                silent_address: None,
+                ..
+            } => wait.map(|wait| wait.max(longest)),
             _ => None,
         })
 }
@@ -403,6 +407,14 @@ impl NodeError {
                 " were not asked, as they are not known to have the lease",
             )),
             Self::Withheld {
+                wait: Some(wait),
+                silent_address: Some(address),
+                ..
+            } => Message::new(format!(
+                " does not answer at {address}, so its next address grants no lock for {}",
+                words::in_words(*wait)
+            )),
+            Self::Withheld {
                 wait: Some(wait), ..
             } => Message::new(format!(
                 " {is} {NEW_OR_RESTARTED}, so {} no lock for {}",
@@ -444,10 +456,18 @@ impl NodeError {
     }
 
     fn has_same_cause(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Withheld { wait: Some(_), .. }, Self::Withheld { wait: Some(_), .. }) => true,
-            _ => self.message_after_names(1) == other.message_after_names(1),
-        }
+        let has_restarted = |error: &Self| {
+            matches!(
+                error,
+                Self::Withheld {
+                    wait: Some(_),
+                    silent_address: None,
+                    ..
+                }
+            )
+        };
+        (has_restarted(self) && has_restarted(other))
+            || self.message_after_names(1) == other.message_after_names(1)
     }
 }
 
@@ -560,6 +580,7 @@ mod tests {
         let restarted = |node: &str, seconds| NodeError::Withheld {
             node: node.into(),
             wait: Some(Duration::from_secs(seconds)),
+            silent_address: None,
             prolonged_by: None,
             may_be_test: false,
         };
@@ -587,6 +608,7 @@ mod tests {
             let message = NodeError::Withheld {
                 node: "redis://a".into(),
                 wait,
+                silent_address: None,
                 prolonged_by: None,
                 may_be_test: false,
             }

@@ -47,12 +47,23 @@ pub(crate) enum Purpose {
     Hold,
     /// A retry of that, which must not shorten the lease.
     HoldRetry,
+    /// A guard without renewal repeats its lease's end, so that a server which has forgotten it gets it back.
+    Restate,
     /// The lease is a job's run record or note, which even a full server must store.
     Record,
     /// The server has forgotten the lease. A retake must not hide that another client has had a turn since.
     PutBack(Forgetting),
+    /// A waiter renews its queue entry. If that is gone, the server may have forgotten a holder too.
+    Requeue,
     /// The server has forgotten a waiter's queue entry, and perhaps a holder. It should grant nothing.
     Rejoin,
+}
+
+impl Purpose {
+    /// SAFETY RULE (protocol §10): a put-back must not shorten a lease that another process has extended.
+    pub(crate) const fn keeps_later_end(self) -> bool {
+        matches!(self, Self::HoldRetry | Self::Restate | Self::PutBack(_))
+    }
 }
 
 // Only the public fields count, so that a claim equals the one that a program builds from them.
@@ -110,7 +121,7 @@ impl Claim {
         Q: node::Queue<T>,
     {
         let claim = self.unnamed();
-        if self.purpose == Purpose::HoldRetry && step.lock.is_held_by(&claim.token) {
+        if self.purpose.keeps_later_end() && step.lock.is_held_by(&claim.token) {
             // Unlike `extend`, this keeps a later end.
             step.acquire(&claim)?;
             return Ok(Extended::Extended(None));

@@ -2,11 +2,11 @@
 
 use redsync::Redsync;
 use redsync::redis::Credentials;
-use redsync_testkit::{RedisServer, ms, secs, servers, wait_until};
+use redsync_testkit::{Proxy, RedisServer, ms, secs, servers, wait_until};
 use tokio::time::{Instant, sleep};
 
 use crate::support::network::{Condition, Network, simulate};
-use crate::support::{DEADLINE, assert_contains, assert_free, assert_taken, cluster};
+use crate::support::{DEADLINE, Held, assert_contains, assert_free, cluster};
 
 #[test]
 fn a_new_client_goes_on_if_the_first_address_closes_without_a_reply() {
@@ -67,40 +67,211 @@ fn a_client_without_the_failover_guard_stays_with_a_replica_that_accepts_writes(
 }
 
 #[test]
-fn a_client_that_has_used_the_first_address_does_not_go_on_if_that_closes() {
+fn a_holder_keeps_its_lock_if_one_address_of_its_server_goes_bad() {
+    for query in ["", "?failover=on"] {
+        for condition in [Condition::Closing, Condition::Frozen, Condition::Refusing] {
+            let server = RedisServer::start();
+            let zone = Proxy::before(&server);
+            simulate(async |network| {
+                network.set_localhost_ports(&[server.port(), zone.port()]);
+                let url = format!("redis://localhost{query}");
+                assert_free(&network.client(&url).mutex("first")).await;
+                if !query.is_empty() {
+                    server.age_markers();
+                }
+                let locks = network.builder().urls(url).build().unwrap();
+                let guard = locks.mutex("name").lock().await.unwrap();
+
+                network.set(&server, condition);
+                sleep(secs(30)).await;
+
+                assert!(guard.is_valid(), "{query} {condition:?}");
+                assert_free(&locks.mutex("other")).await;
+            });
+        }
+    }
+}
+
+#[test]
+fn past_a_silent_address_a_client_pauses_names_it_and_returns_when_it_answers() {
+    for hidden in ["none", "INFO"] {
+        let server = || match hidden {
+            "INFO" => RedisServer::builder().user("default", "secret", "~* &* +@all -info"),
+            _ => RedisServer::builder().password("secret"),
+        };
+        let servers = [server().start(), server().start()];
+        simulate(async |network| {
+            network.set_localhost(&[&servers[0], &servers[1]]);
+            let pausing = || {
+                network
+                    .builder()
+                    .urls("redis://:secret@localhost")
+                    .build()
+                    .unwrap()
+            };
+            let [holder, new] = [pausing(), pausing()];
+            let _guard = holder.mutex("name").expiry(secs(600)).held().await;
+
+            network.set(&servers[0], Condition::Frozen);
+            let refused = new.mutex("name").lock_now().await.unwrap_err();
+            let waiter = tokio::spawn(new.mutex("name").lock());
+            sleep(secs(3)).await;
+            network.heal();
+            sleep(secs(30)).await;
+
+            assert_contains(
+                &refused,
+                &[&format!("not answer at {}", servers[0].address())],
+            );
+            assert!(!waiter.is_finished());
+            waiter.abort();
+        });
+    }
+}
+
+#[test]
+fn a_new_client_gets_its_lock_past_a_silent_address_after_the_pause() {
     let servers = servers(2);
     simulate(async |network| {
-        let locks = client(network, &servers, "");
-        assert_locks_on(&locks, &servers[0]).await;
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        network.set(&servers[0], Condition::Frozen);
+        let locks = network.builder().urls("redis://localhost").build().unwrap();
+        let began = Instant::now();
 
-        network.set(&servers[0], Condition::Closing);
+        let _guard = locks.mutex("name").lock().await.unwrap();
 
-        for _ in 0..10 {
-            locks.mutex("name").try_lock().await.unwrap_err();
-            sleep(secs(1)).await;
-        }
-        network.heal();
-        assert_locks_on(&locks, &servers[0]).await;
+        assert!((8..10).contains(&began.elapsed().as_secs()));
     });
 }
 
 #[test]
-fn no_client_goes_on_while_the_first_server_is_frozen() {
+fn a_client_without_info_pauses_past_an_address_that_it_has_used_and_that_closes() {
+    let server = || RedisServer::builder().user("default", "secret", "~* &* +@all -info");
+    let servers = [server().start(), server().start()];
+    simulate(async |network| {
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        let locks = network
+            .builder()
+            .urls("redis://:secret@localhost")
+            .build()
+            .unwrap();
+        assert_free(&locks.mutex("name")).await;
+
+        network.set(&servers[0], Condition::Closing);
+        sleep(ms(10)).await;
+
+        let refused = locks.mutex("name").lock_now().await.unwrap_err();
+        assert_contains(&refused, &["grants no lock"]);
+    });
+}
+
+#[test]
+fn the_failover_guard_passes_no_silent_address_to_another_server() {
     let servers = servers(2);
     simulate(async |network| {
-        let [holder, old, new] = [(); 3].map(|()| client(network, &servers, ""));
-        let _guard = holder.mutex("name").expiry(secs(60)).lock().await.unwrap();
-        assert_taken(&old.mutex("name")).await;
+        let [old, new] = [(); 2].map(|()| client(network, &servers, "?failover=on"));
+        assert_locks_on(&old, &servers[0]).await;
 
         network.set(&servers[0], Condition::Frozen);
+
         for locks in [&old, &new, &old, &new] {
             locks.mutex("name").try_lock().await.unwrap_err();
         }
-        network.heal();
-        sleep(secs(1)).await;
+    });
+}
 
-        assert_taken(&old.mutex("name")).await;
-        assert_taken(&new.mutex("name")).await;
+#[test]
+fn a_client_returns_to_an_address_that_closed_but_does_not_dial_while_it_is_idle() {
+    for condition in [Condition::Closing, Condition::Frozen] {
+        let servers = servers(2);
+        simulate(async |network| {
+            network.set(&servers[0], condition);
+            let locks = client(network, &servers, "");
+            assert_locks_on(&locks, &servers[1]).await;
+            sleep(secs(10)).await;
+
+            let dials = network.dials();
+            sleep(secs(60)).await;
+            assert_eq!(network.dials(), dials, "{condition:?}");
+
+            network.heal();
+            assert_free(&locks.mutex("wakes it")).await;
+            sleep(secs(1)).await;
+            assert_locks_on(&locks, &servers[0]).await;
+        });
+    }
+}
+
+#[test]
+fn a_client_goes_on_past_a_replica_that_is_loading_but_not_past_a_primary() {
+    for (role, goes_on) in [("replica", true), ("master", false)] {
+        let servers = servers(2);
+        simulate(async |network| {
+            let hello: &str = format!("%1\r\n$4\r\nrole\r\n+{role}\r\n").leak();
+            let mut handshakes = 0;
+            network.intercept(move |words| {
+                handshakes += usize::from(words[0] == "HELLO");
+                match (handshakes, words[0]) {
+                    (1, "HELLO") => Some(hello),
+                    (1, _) => Some("-LOADING Redis is loading the dataset in memory\r\n"),
+                    _ => None,
+                }
+            });
+
+            _ = client(network, &servers, "").mutex("name").try_lock().await;
+
+            assert_eq!(servers[1].command_count("hello") > 0, goes_on, "{role}");
+        });
+    }
+}
+
+#[test]
+fn a_ninth_address_is_tried() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let mut ports = Vec::from_iter(1..=8);
+        ports
+            .iter()
+            .for_each(|port| network.set_port(*port, Condition::Refusing));
+        ports.push(server.port());
+        network.set_localhost_ports(&ports);
+
+        assert_locks_on(&network.client("redis://localhost"), &server).await;
+    });
+}
+
+#[test]
+fn a_holder_at_a_dead_server_looks_its_name_up_twice_a_second() {
+    for lookups in [Condition::HEALTHY, Condition::Refusing] {
+        let server = RedisServer::start();
+        simulate(async |network| {
+            network.set_localhost(&[&server]);
+            let locks = network.builder().urls("redis://localhost").build().unwrap();
+            let _guard = locks.mutex("name").held().await;
+            let before = network.lookups();
+
+            network.set_lookups(lookups);
+            network.set(&server, Condition::Refusing);
+            sleep(secs(4)).await;
+
+            assert!((4..=9).contains(&(network.lookups() - before)));
+        });
+    }
+}
+
+#[test]
+fn doctor_names_a_silent_address() {
+    let servers = servers(2);
+    simulate(async |network| {
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        network.set(&servers[0], Condition::Frozen);
+        let node = redsync::redis::RedisNode::open("redis://localhost").unwrap();
+        let expiry = redsync::node::Expiry::new(secs(8)).unwrap();
+
+        let findings = node.examine(expiry, None, false).await.unwrap().findings;
+
+        let silent = findings.iter().find(|it| it.kind == "silent_address");
+        assert_contains(&silent.unwrap().message, &[&servers[0].address()]);
     });
 }
 

@@ -259,6 +259,10 @@ impl Downstream<'_> {
         let mut input = BufReader::new(server);
         loop {
             let mut frame = Frame::read(&mut input)?;
+            if frame.bytes.starts_with(b">2\r\n$10\r\ninvalidate") {
+                self.send(&frame)?;
+                continue;
+            }
             let is_message = matches!(&frame.elements[..], [kind, _, _] if matches!(&*kind.text, b"message" | b"smessage"));
             if !is_message || !self.has_subscribed.load(Ordering::SeqCst) {
                 replies.send(frame).map_err(io::Error::other)?;

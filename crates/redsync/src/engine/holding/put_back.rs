@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use crate::engine::Engine;
 use crate::engine::holding::extend::ExtensionRequest;
 use crate::engine::lock_order::Ordered;
+use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
 use crate::events;
 use crate::node::watch::{Forgetting, PUT_BACK_TIME, Watcher};
@@ -29,6 +30,8 @@ pub(crate) struct Notices {
     /// For each node, the latest flush and the latest other notice.
     latest: Ordered<Vec<Notice>>,
     added: Notify,
+    /// Locked by a task that has yet to begin its visit of all guards, and so covers later notices too.
+    next_visit: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -95,8 +98,15 @@ impl Notices {
 impl Watcher for Engine {
     fn forgot(self: Arc<Self>, node: usize, cause: Forgetting) {
         let holds_waiters_back = self.notices.add(node, cause, self.clock.now());
+        // Flushes in a loop would otherwise start so many visits that no renewal gets its turn.
+        let next_visit = Arc::clone(&self.notices.next_visit).try_lock_owned();
+        if next_visit.is_err() && cause.is_flush() && !holds_waiters_back {
+            return;
+        }
+
         // In a task, because the node may have locked its connections.
         cold::spawn(async move {
+            drop(next_visit);
             for guard in self.renewer.all_guards() {
                 guard.put_back_soon(Duration::ZERO);
             }
@@ -196,15 +206,18 @@ impl TokenState {
         }
     }
 
-    /// Returns the expiry that leaves the guard's validity where it is. The drift allowance is added, because
+    /// Returns the request that leaves the guard's validity where it is. The drift allowance is added, because
     /// the reply takes it off again.
-    pub(super) fn expiry_to_put_back(&self, inner: &Inner, now: Instant) -> Option<Expiry> {
+    pub(super) fn config_to_put_back(&self, inner: &Inner, now: Instant) -> Option<AttemptConfig> {
         let left = inner.leases.valid_until()?.saturating_since(now);
         let with_drift = |expiry: Expiry| {
             let drift = self.config.with_expiry(expiry).ok()?.timing.drift;
             Expiry::new(left + drift.as_duration()).ok()
         };
-        with_drift(with_drift(Expiry::new(left).ok()?)?)
+        let expiry = with_drift(with_drift(Expiry::new(left).ok()?)?)?;
+        let mut config = self.config.with_expiry(expiry).ok()?;
+        config.claim.purpose = Purpose::Restate;
+        Some(config)
     }
 
     /// Sends `extension` to node `index`. Puts the lease back if that has forgotten it, which the client
@@ -250,7 +263,7 @@ impl TokenState {
             ..claim.clone()
         };
         let extended = node.extend(&claim, IfFree::Retake).await?;
-        if matches!(extended, Extended::Retaken) {
+        if matches!(extended, Extended::Retaken) && !self.is_released() {
             events::put_back(&claim.name, node, cause.as_str());
         }
 
@@ -260,9 +273,20 @@ impl TokenState {
         Ok(extended)
     }
 
+    /// Returns what this waiter's request to node `index` is for. `was_queued` says that it has an entry there.
+    pub(in crate::engine) fn purpose_in_queue(&self, index: usize, was_queued: bool) -> Purpose {
+        if self.holds_back_after_flush(index) {
+            Purpose::Rejoin
+        } else if was_queued && self.config.claim.pause_rule.is_some() {
+            Purpose::Requeue
+        } else {
+            Purpose::Work
+        }
+    }
+
     /// Returns true if this waiter must ask node `index` for no grant, because it was waiting when that was
     /// flushed a moment ago. It could otherwise beat the holder.
-    pub(in crate::engine) fn holds_back_after_flush(&self, index: usize) -> bool {
+    fn holds_back_after_flush(&self, index: usize) -> bool {
         let is_held_back = |notice: Notice| {
             let (since, number) = notice.hold;
             notice.cause.is_flush()

@@ -237,10 +237,11 @@ impl Renewal {
         let request = {
             let mut inner = state.lock();
             // There is no request if `max_hold` leaves no time, or too little.
-            let expiry = state.renewal_expiry(&inner, now);
-            let expiry =
-                expiry.or_else(|| is_forgotten.then(|| state.expiry_to_put_back(&inner, now))?);
-            let config = expiry.and_then(|expiry| state.config.with_expiry(expiry).ok());
+            let config = match state.renewal_expiry(&inner, now) {
+                Some(expiry) => state.config.with_expiry(expiry).ok(),
+                None if is_forgotten => state.config_to_put_back(&inner, now),
+                None => None,
+            };
             // A late reply still counts.
             config.map(|config| {
                 inner.register_extension(config, IfFree::Leave, IfLate::CountLater, now)

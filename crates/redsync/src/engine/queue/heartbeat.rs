@@ -16,7 +16,7 @@ use crate::engine::request_timer::RequestTimer;
 use crate::error::NodeError;
 use crate::events::RequestKind;
 use crate::node::overdue::Overdue;
-use crate::node::{Answer, Entered, NodeFault, Place, Placed, Purpose};
+use crate::node::{Answer, Entered, NodeFault, Place, Placed};
 use crate::protocol::Instant;
 use crate::protocol::leases::RequestNumber;
 use crate::protocol::timetable::{Asked, LINGER};
@@ -205,10 +205,9 @@ impl Request {
         parts: Vec<Part>,
     ) -> Self {
         let place = |(entry, number): &Part| {
-            let mut place = entry.waiter.state.queue_entry(entry.ticket, *number);
-            if entry.waiter.state.holds_back_after_flush(index) {
-                place.claim.purpose = Purpose::Rejoin;
-            }
+            let state = &entry.waiter.state;
+            let mut place = state.queue_entry(entry.ticket, *number);
+            place.claim.purpose = state.purpose_in_queue(index, entry.was_queued);
             place
         };
         let places: Vec<Place> = parts.iter().map(place).collect();

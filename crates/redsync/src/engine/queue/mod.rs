@@ -190,6 +190,11 @@ impl Queue {
             match *placed {
                 Placed::Queued(_) => {
                     state.lock().leases.queued(index, *number, now);
+                    // SAFETY RULE (protocol §10): a former primary may grant fences during the pause. So a waiter
+                    // that is held back proposes the time of its next request.
+                    if let Some(time) = entered.held_back_for {
+                        state.propose_time_after(now, time);
+                    }
                 }
                 Placed::Granted(fence) => {
                     if let Err(withheld) = state.granted(index, *number, fence, uptime, now) {
@@ -251,7 +256,12 @@ impl Queue {
         let index = request.index;
         let parts = &request.parts;
         for (entry, number) in parts {
-            entry.waiter.state.failed(index, *number, &error);
+            let state = &entry.waiter.state;
+            state.failed(index, *number, &error);
+            // The waiter may miss a whole pause, and no other node has the counter.
+            if state.engine.nodes.len() == 1 {
+                state.propose_time_after(now, Duration::ZERO);
+            }
         }
 
         let needs_remedy = error.remedy().is_some();
@@ -441,6 +451,15 @@ impl TokenState {
     pub(crate) fn propose(&self, min_fence: Ticket) {
         let mut inner = self.lock();
         inner.proposed_fence = inner.proposed_fence.max(min_fence);
+    }
+
+    fn propose_time_after(&self, now: Instant, time: Duration) {
+        let micros = self
+            .engine
+            .node_clocks
+            .time(&self.engine.clock, now)
+            .as_micros();
+        self.propose(Ticket::from_micros(micros + time.as_micros() as u64));
     }
 
     /// Records a grant that node `index` pushed, and returns whether it counts.

@@ -100,6 +100,21 @@ async fn a_client_follows_a_cluster_that_is_rebuilt_behind_its_url_or_that_nobod
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_request_to_a_hung_member_makes_the_client_ask_the_url_for_a_rebuilt_cluster() {
+    let (former, rebuilt) = (cluster(), cluster());
+    let (locks, seed, member) = client_of(&former).await;
+    member.hold();
+    announce(&rebuilt, seed.port());
+    redirect(&seed, &rebuilt);
+
+    let _waiter = tokio::spawn(locks.mutex("name").expiry(secs(600)).lock());
+
+    wait_until("it has the lock", DEADLINE, || {
+        rebuilt.get("name").is_some()
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_list_includes_a_shard_that_was_added_since_the_last_one() {
     let mut cluster = Cluster::with_node_timeout(secs(60));
     let (locks, search) = (

@@ -3,6 +3,8 @@
 //! They do not count against the timeout for connecting. A resolver whose first name server is
 //! down answers after 5 s, although the Redis server is healthy.
 
+use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,6 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use crate::node::STALL;
+use crate::sync::Mutex;
 
 /// Tracks the lookups of all attempts to connect to one server. Cheap to clone.
 #[derive(Clone, Default)]
@@ -21,6 +24,22 @@ pub(crate) struct Lookups(Arc<State>);
 struct State {
     pending: AtomicUsize,
     were_slow: AtomicBool,
+    /// The answers since a connection last opened.
+    recent: Mutex<Vec<Answer>>,
+}
+
+struct Answer {
+    name: (String, u16),
+    at: Instant,
+    /// A failure counts too, because the name of a container ends with it.
+    found: Result<Vec<SocketAddr>, Arc<io::Error>>,
+}
+
+impl Answer {
+    fn copy(&self) -> io::Result<Vec<SocketAddr>> {
+        let found = self.found.clone();
+        found.map_err(|error| io::Error::new(error.kind(), error))
+    }
 }
 
 tokio::task_local! {
@@ -35,6 +54,35 @@ impl Lookups {
             Pending(lookups.clone())
         });
         lookup.await
+    }
+
+    /// Runs the `lookup` of a name, unless its scope has done that a moment ago.
+    pub(crate) async fn unless_recent(
+        (host, port): (&str, u16),
+        lookup: impl Future<Output = io::Result<Vec<SocketAddr>>>,
+    ) -> io::Result<Vec<SocketAddr>> {
+        let Ok(Self(state)) = CURRENT.try_get() else {
+            return lookup.await;
+        };
+        let name = (host.to_owned(), port);
+        {
+            let mut recent = state.recent.lock();
+            recent.retain(|answer| answer.at.elapsed() < REUSE);
+            if let Some(answer) = recent.iter().find(|answer| answer.name == name) {
+                return answer.copy();
+            }
+        }
+
+        let (found, at) = (lookup.await.map_err(Arc::new), Instant::now());
+        let answer = Answer { name, at, found };
+        let found = answer.copy();
+        state.recent.lock().push(answer);
+        found
+    }
+
+    /// Records that a connection has opened. If its server refuses to write, the next dial needs a new answer.
+    pub(crate) fn forget_answers(&self) {
+        self.0.recent.lock().clear();
     }
 
     /// Runs `connecting`, and counts its lookups here.
@@ -101,6 +149,9 @@ impl Drop for Pending {
 
 /// glibc's resolver asks up to three name servers twice, and waits 5 s for each.
 pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long an answer is reused. A holder dials ten times as often, and one lookup may take ten queries.
+const REUSE: Duration = Duration::from_millis(500);
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 

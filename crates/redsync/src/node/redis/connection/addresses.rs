@@ -1,13 +1,213 @@
-//! Tracks which addresses of a host name one dial has left (protocol §5).
+//! Chooses among the addresses of a host name (protocol §5).
 //!
-//! SAFETY RULE: two addresses, such as those of `localhost`, may lead to two servers, and all clients
-//! should choose the same. So each dial starts at the first address, and no client remembers a
-//! preference. `dial` and `discovery` decide when a dial goes on to the others.
+//! SAFETY RULE: two addresses, such as those of `localhost`, may lead to two servers, and all clients should
+//! choose the same. So a dial uses the first address, loopback before the lowest, that answers as a primary.
+//! If it has passed one that may still have a primary, it is on a [`Detour`], which ends as soon as that answers.
 
+use std::future::poll_fn;
+use std::io;
 use std::net::SocketAddr;
+use std::task::Poll;
+use std::time::Duration;
 
+use tokio::time::{sleep, timeout};
+
+use super::dial::{DIAL_AGAIN, Dialler, Greeted};
+use super::handshake::HandshakeMode;
 use super::stream::FirstBytes;
+use crate::node::NodeFault;
+use crate::node::redis::config::endpoint::Endpoint;
+use crate::runtime::cold::Cold;
 use crate::sync::Mutex;
+
+/// Sorts the answer of a name server, which may rotate it. The resolver only chooses the first family,
+/// because it knows which one has a route. Loopback comes first, because a server in protected mode
+/// refuses the machine's other addresses.
+pub(super) fn in_fixed_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+    let first_family = addresses.first().map(SocketAddr::is_ipv4);
+    addresses.sort_by_key(|address| {
+        let ip = address.ip();
+        (!ip.is_loopback(), Some(ip.is_ipv4()) != first_family, ip)
+    });
+    addresses
+}
+
+/// Returns the first connection that is accepted. The `first` address has a head start.
+pub(super) async fn first_to_answer<T>(
+    mut first: Cold<'static, io::Result<T>>,
+    others: impl Iterator<Item = Cold<'static, io::Result<T>>>,
+) -> io::Result<T> {
+    let (mut connecting, mut outcome) = match timeout(HEAD_START, &mut first).await {
+        Ok(Ok(stream)) => return Ok(stream),
+        Ok(failed) => (Vec::new(), failed),
+        Err(elapsed) => (vec![first], Err(elapsed.into())),
+    };
+    connecting.extend(others);
+
+    while outcome.is_err() && !connecting.is_empty() {
+        outcome = poll_fn(|context| {
+            for at in 0..connecting.len() {
+                if let Poll::Ready(outcome) = connecting[at].as_mut().poll(context) {
+                    drop(connecting.remove(at));
+                    return Poll::Ready(outcome);
+                }
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+    outcome
+}
+
+/// The addresses that a dial has passed although they accept connections.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Detour {
+    pub(super) passed: Vec<SocketAddr>,
+    /// The first of them whose server may be alive, with leases. The client then pauses as after a restart.
+    pub(super) silent: Option<SocketAddr>,
+}
+
+/// The last primary that a client has used.
+pub(super) struct UsedPrimary {
+    pub(super) address: SocketAddr,
+    /// Empty if the server hides it.
+    pub(super) run_id: String,
+}
+
+/// The result of a handshake, and whether a further address may be better.
+enum Outcome {
+    Final(Result<Greeted, NodeFault>),
+    Useless(Result<Greeted, NodeFault>),
+}
+
+impl Dialler {
+    /// Greets the first of the `addresses` that answers as a primary. If none does, the result is that of
+    /// the first, whose server may only be starting.
+    pub(super) async fn choose_address(
+        &self,
+        endpoint: &Endpoint,
+        addresses: Addresses,
+        better_than: Option<HandshakeMode>,
+    ) -> Result<Greeted, NodeFault> {
+        let (Outcome::Final(greeted) | Outcome::Useless(greeted)) =
+            self.search(endpoint, addresses, better_than).await;
+        greeted
+    }
+
+    #[inline(never)]
+    fn search<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+        addresses: Addresses,
+        better_than: Option<HandshakeMode>,
+    ) -> Cold<'a, Outcome> {
+        Box::pin(async move {
+            let first = tokio::select! {
+                biased;
+                first = self.greet(endpoint, &addresses, better_than) => first,
+                Some(next) = self.pass_silence(endpoint, &addresses, better_than) => {
+                    return Outcome::Final(Ok(next));
+                }
+            };
+            if !self.is_useless(&first, &addresses) {
+                return Outcome::Final(first);
+            }
+            let Some(others) = addresses.others() else {
+                return Outcome::Useless(first);
+            };
+
+            let searching = self.search(endpoint, others, better_than);
+            match self.lookups.timeout(OTHERS_TIMEOUT, searching).await {
+                Some(Outcome::Final(Ok(mut next))) => {
+                    if let Some(closing) = addresses.accepted().filter(|_| !addresses.has_reply()) {
+                        self.pass_closing(closing, &mut next);
+                    }
+                    Outcome::Final(Ok(next))
+                }
+                Some(Outcome::Final(Err(other))) => Outcome::Final(first.map_err(|fault| {
+                    let remark = format!(" (at its other address: {})", other.message().cause());
+                    fault.reworded(|message| message.followed_by(remark))
+                })),
+                Some(Outcome::Useless(_)) | None => Outcome::Useless(first),
+            }
+        })
+    }
+
+    /// Returns true if a handshake has found a replica, or an address that closes without any reply. A primary
+    /// that refuses it, as one does while it loads, may have leases.
+    fn is_useless(&self, greeted: &Result<Greeted, NodeFault>, addresses: &Addresses) -> bool {
+        let Some(former_primary) = &self.former_primary else {
+            return match greeted {
+                Ok(greeted) => greeted.grants_no_locks,
+                Err(_) => !addresses.has_reply() || addresses.is_replica(),
+            };
+        };
+
+        // The probe of a former primary wants that server even as a replica, and while it restarts.
+        match greeted {
+            Ok(greeted) => greeted.grants_no_locks && greeted.run_id() != former_primary,
+            Err(_) => !addresses.has_reply() && !self.has_used(addresses.accepted()),
+        }
+    }
+
+    /// Returns a primary at another address, once the first has accepted a connection and stays silent.
+    ///
+    /// SAFETY RULE (protocol §5): the failover guard's pause follows only its marker. So it passes a silent
+    /// address only on the way to the server that it has used.
+    async fn pass_silence(
+        &self,
+        endpoint: &Endpoint,
+        addresses: &Addresses,
+        better_than: Option<HandshakeMode>,
+    ) -> Option<Greeted> {
+        let used = self
+            .used_primary
+            .lock()
+            .as_ref()
+            .map(|it| it.run_id.clone());
+        let needed_run_id = match used {
+            _ if self.former_primary.is_some() => return None,
+            _ if !self.address.failover.is_possible() => None,
+            Some(run_id) if !run_id.is_empty() => Some(run_id),
+            _ => return None,
+        };
+
+        let silent = loop {
+            sleep(DIAL_AGAIN).await;
+            if let Some(address) = addresses.accepted() {
+                break address;
+            }
+        };
+        let searched = self
+            .search(endpoint, addresses.others()?, better_than)
+            .await;
+        let Outcome::Final(Ok(mut next)) = searched else {
+            return None;
+        };
+        if needed_run_id.is_some_and(|run_id| run_id != next.run_id()) {
+            return None;
+        }
+
+        // If one server has stalled behind both addresses, they answer together.
+        sleep(HEAD_START).await;
+        next.detour.passed.push(silent);
+        next.detour.silent = Some(silent);
+        Some(next)
+    }
+
+    /// SAFETY RULE (protocol §5): a port forwarder also closes while its server restarts. A client that has used
+    /// that server notices another one by its run id. Without a run id, it must assume the worst.
+    fn pass_closing(&self, closing: SocketAddr, next: &mut Greeted) {
+        next.detour.passed.push(closing);
+        if next.run_id().is_empty() && self.has_used(Some(closing)) {
+            next.detour.silent = Some(closing);
+        }
+    }
+
+    fn has_used(&self, address: Option<SocketAddr>) -> bool {
+        self.used_primary.lock().as_ref().map(|it| it.address) == address
+    }
+}
 
 /// The addresses that one handshake may use, and what it has seen of them.
 #[derive(Default)]
@@ -15,12 +215,16 @@ pub(crate) struct Addresses(Mutex<State>);
 
 #[derive(Default)]
 struct State {
+    /// If there are any, the name's other addresses are left out.
+    permitted: Vec<SocketAddr>,
     /// In the order in which they are tried. Empty before the lookup.
     candidates: Vec<SocketAddr>,
     /// The address that has accepted the handshake's latest connection.
     accepted: Option<SocketAddr>,
     /// What the server has sent on each of its connections.
     received: Vec<FirstBytes>,
+    /// True if its reply to HELLO has said so, which even a replica that is loading gives.
+    is_replica: bool,
 }
 
 impl Addresses {
@@ -30,6 +234,22 @@ impl Addresses {
             candidates,
             ..State::default()
         }))
+    }
+
+    /// Returns the addresses for a handshake that may use only the `permitted` ones, and only while the name has
+    /// them. Without any, it may use all.
+    pub(super) fn among(permitted: &[SocketAddr]) -> Self {
+        Self(Mutex::new(State {
+            permitted: permitted.to_vec(),
+            ..State::default()
+        }))
+    }
+
+    /// Returns the candidates among the addresses that a lookup has `found`.
+    pub(super) fn permitted(&self, mut found: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let permitted = &self.0.lock().permitted;
+        found.retain(|address| permitted.is_empty() || permitted.contains(address));
+        found
     }
 
     /// Returns the candidates, unless the name has yet to be looked up.
@@ -55,7 +275,15 @@ impl Addresses {
         self.0.lock().accepted
     }
 
-    /// True if the handshake has received at least one byte.
+    pub(super) fn record_role(&self, is_replica: bool) {
+        self.0.lock().is_replica = is_replica;
+    }
+
+    fn is_replica(&self) -> bool {
+        self.0.lock().is_replica
+    }
+
+    /// True if the handshake has received at least one byte, apart from those of TLS itself.
     pub(super) fn has_reply(&self) -> bool {
         self.0
             .lock()
@@ -74,5 +302,27 @@ impl Addresses {
             return None;
         }
         Some(Self::only(candidates))
+    }
+}
+
+/// Short enough for a wait of 50 ms to get its lock beside a dead first address.
+const HEAD_START: Duration = Duration::from_millis(20);
+
+/// The time for a name's other addresses, if its first is useless. After that, the dial still has time
+/// to report what is wrong with the first.
+const OTHERS_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loopback_comes_first_and_then_the_lowest_address_of_the_resolver_s_first_family() {
+        let [own, low, high, six] = ["127.0.1.1:1", "10.0.0.4:1", "10.0.0.7:1", "[fd00::1]:1"]
+            .map(|it| it.parse().unwrap());
+
+        assert_eq!(in_fixed_order(vec![high, low, six]), [low, high, six]);
+        assert_eq!(in_fixed_order(vec![six, high, low]), [six, low, high]);
+        assert_eq!(in_fixed_order(vec![six, low, own]), [own, six, low]);
     }
 }

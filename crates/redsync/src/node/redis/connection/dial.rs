@@ -14,9 +14,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
-use super::addresses::Addresses;
+use super::addresses::{Addresses, Detour, UsedPrimary};
 use super::capabilities::Capabilities;
 use super::databases::follow_scripts;
+use super::flushes::Tracking;
 use super::greeting::Greeting;
 use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
 use super::memory::epoch::{EpochSource, PrimaryEpoch};
@@ -55,10 +56,6 @@ pub(super) const DIAL_AGAIN: Duration = Duration::from_millis(500);
 /// The first dial and the latest ones keep running.
 const MAX_PARALLEL_DIALS: usize = 3;
 
-/// The time for a name's other addresses, if its first is useless. After that, the dial still has time
-/// to report what is wrong with the first.
-const OTHER_ADDRESSES_TIMEOUT: Duration = Duration::from_millis(1_500);
-
 /// Connects to one server.
 pub(super) struct Dialler {
     pub(super) address: Address,
@@ -70,8 +67,8 @@ pub(super) struct Dialler {
     is_connected: AtomicBool,
     /// The server that the sentinels have named in the latest dial.
     pub(super) named_primary: Mutex<Option<HostAndPort>>,
-    /// The address of the last connection that was used, unless that led to a replica.
-    pub(super) used_address: Mutex<Option<SocketAddr>>,
+    pub(super) used_primary: Mutex<Option<UsedPrimary>>,
+    tracking: Tracking,
     pub(super) subscriptions: SubscriptionHistory,
     /// True once a connection has led to a genuine Redis or Valkey.
     pub(super) expects_genuine: AtomicBool,
@@ -90,12 +87,14 @@ pub(super) struct Dialled {
     pub(super) is_gone: watch::Receiver<bool>,
     pub(super) server_info: Option<ServerInfo>,
     pub(super) evidence: Evidence,
-    /// The address of its server, unless that is a replica that grants no locks.
-    pub(super) primary_address: Option<SocketAddr>,
+    pub(super) address: Option<SocketAddr>,
+    pub(super) grants_no_locks: bool,
+    /// The addresses of its [`Detour`].
+    pub(super) passed: Vec<SocketAddr>,
 }
 
 /// A connection whose server has answered the [`Greeting`].
-struct Greeted {
+pub(super) struct Greeted {
     established: Established,
     capabilities: Capabilities,
     /// `None` if the server refuses INFO.
@@ -104,8 +103,16 @@ struct Greeted {
     statistics: String,
     address: Option<SocketAddr>,
     /// True for a replica, unless it accepts writes and the URL has `failover=off`.
-    grants_no_locks: bool,
+    pub(super) grants_no_locks: bool,
     may_track: bool,
+    pub(super) detour: Detour,
+}
+
+impl Greeted {
+    /// Empty if the server hides it.
+    pub(super) fn run_id(&self) -> &str {
+        self.server_info.as_ref().map_or("", ServerInfo::run_id)
+    }
 }
 
 impl Dialler {
@@ -121,7 +128,8 @@ impl Dialler {
             awaited_slots: Mutex::default(),
             is_connected: AtomicBool::new(false),
             named_primary: Mutex::default(),
-            used_address: Mutex::default(),
+            used_primary: Mutex::default(),
+            tracking: Tracking::default(),
             subscriptions: SubscriptionHistory::default(),
             expects_genuine: AtomicBool::new(false),
             former_primary: None,
@@ -206,7 +214,7 @@ impl Dialler {
                 // every connection.
                 let dial = LatencyEstimate::scope(
                     LatencyEstimate::current().filter(|_| dials.is_empty()),
-                    Arc::clone(self).dial(named.cloned(), None),
+                    Arc::clone(self).dial(named.cloned(), Vec::new(), None),
                 );
                 let dial: Cold<'static, _> = Box::pin(self.lookups.scope(dial));
                 dials.push_back(dialling.spawn(dial));
@@ -262,25 +270,49 @@ impl Dialler {
         Err(NodeFault::unreachable(message))
     }
 
-    /// Dials once, to `named` or else to the URL's server. With `better_than`, it has to
-    /// improve on a connection with that handshake, and tests whether subscriptions work again.
+    /// Dials once, to `named` or else to the URL's server, and only `among` these addresses if there are any.
+    /// With `better_than`, it has to improve on a connection with that handshake, and tests whether
+    /// subscriptions work again.
     #[inline(never)]
     pub(super) fn dial(
         self: Arc<Self>,
         named: Option<Endpoint>,
+        among: Vec<SocketAddr>,
         better_than: Option<HandshakeMode>,
     ) -> Cold<'static, Result<Dialled, NodeFault>> {
         Box::pin(async move {
-            let (endpoint, sentinels) = match named {
-                Some(endpoint) => (endpoint, None),
-                None => self.find_server().await?,
-            };
-            self.open(endpoint, sentinels, better_than).await
+            let mut may_track = true;
+            loop {
+                let (endpoint, sentinels) = match named.clone() {
+                    Some(endpoint) => (endpoint, None),
+                    None => self.find_server().await?,
+                };
+                let addresses = Addresses::among(&among);
+                let greeted = self
+                    .choose_address(&endpoint, addresses, better_than)
+                    .await?;
+                may_track &= greeted.may_track && self.watch.is_for_holders();
+                let mut dialled = self.open(greeted, endpoint, sentinels, better_than).await?;
+                if !may_track {
+                    return Ok(dialled);
+                }
+
+                match self.tracking.turn_on(&dialled.connection).await {
+                    Ok(hears_flushes) => {
+                        dialled.evidence.hears_flushes = hears_flushes;
+                        return Ok(dialled);
+                    }
+                    // A proxy may close the connection at a command that it does not know.
+                    Err(_) => may_track = false,
+                }
+            }
         })
     }
 
+    /// Prepares a connection for requests.
     async fn open(
         &self,
+        greeted: Greeted,
         endpoint: Endpoint,
         sentinels: Option<Sentinels>,
         better_than: Option<HandshakeMode>,
@@ -292,8 +324,9 @@ impl Dialler {
             statistics,
             address,
             grants_no_locks,
-            may_track,
-        } = self.greet_first_usable(&endpoint, better_than).await?;
+            detour,
+            ..
+        } = greeted;
 
         let subscriptions_fail = capabilities.has_pushes && self.subscriptions.keeps_failing();
         let gives_up_pushes = subscriptions_fail && better_than.is_none();
@@ -309,6 +342,10 @@ impl Dialler {
             let (open, account) = (&mut established.open, &self.address.account);
             let (reached, answers) = ((&endpoint, address), (info, &*statistics));
             evidence = self.watch.examine(open, reached, answers, account).await?;
+        }
+
+        if let Some(silent) = detour.silent {
+            server_info.get_or_insert_default().record_silence(silent);
         }
 
         let (mut connection, is_gone) = self.start_driver(established, capabilities);
@@ -328,17 +365,6 @@ impl Dialler {
             }
         }
 
-        if may_track && self.watch.is_for_holders() {
-            // With no key, the server only announces each flush. After a refusal, a holder finds a flush
-            // by its next renewal.
-            let track = Command::new("CLIENT")
-                .arg("TRACKING")
-                .arg("ON")
-                .arg("OPTIN");
-            drop(connection.wire.send(&track));
-            evidence.hears_flushes = true;
-        }
-
         let connection = Arc::new(connection);
         if connection.capabilities.ledger.is_kept() {
             // Not at the first request: a hung server reads few bytes from a client that has exited.
@@ -353,7 +379,9 @@ impl Dialler {
             is_gone,
             server_info,
             evidence,
-            primary_address: address.filter(|_| !grants_no_locks),
+            address,
+            grants_no_locks,
+            passed: detour.passed,
         })
     }
 
@@ -372,57 +400,9 @@ impl Dialler {
         }
     }
 
-    /// Greets the server at the name's first address. If that is useless, tries the others in their order.
-    /// If they are no better, the outcome is that of the first, whose server may only be starting.
-    async fn greet_first_usable(
-        &self,
-        endpoint: &Endpoint,
-        better_than: Option<HandshakeMode>,
-    ) -> Result<Greeted, NodeFault> {
-        let mut addresses = Addresses::default();
-        let first = self.greet(endpoint, &addresses, better_than).await;
-        if !self.is_useless(&first, &addresses) {
-            return first;
-        }
-
-        let search = async {
-            loop {
-                addresses = addresses.others()?;
-                let next = self.greet(endpoint, &addresses, better_than).await;
-                if !self.is_useless(&next, &addresses) {
-                    return addresses.has_reply().then_some(next);
-                }
-            }
-        };
-        match self.lookups.timeout(OTHER_ADDRESSES_TIMEOUT, search).await {
-            Some(Some(Ok(next))) => Ok(next),
-            Some(Some(Err(other))) => first.map_err(|fault| {
-                let remark = format!(" (at its other address: {})", other.message().cause());
-                fault.reworded(|message| message.followed_by(remark))
-            }),
-            _ => first,
-        }
-    }
-
-    /// Returns true if a handshake has found a replica, or an address that closes without any reply.
-    ///
-    /// SAFETY RULE (protocol §5): a port forwarder also closes while its server restarts. So an address
-    /// that this client has used is useless only as a replica. A silent one never is.
-    fn is_useless(&self, greeted: &Result<Greeted, NodeFault>, addresses: &Addresses) -> bool {
-        match greeted {
-            Ok(greeted) => {
-                let run_id = greeted.server_info.as_ref().map(ServerInfo::run_id);
-                let is_former_primary =
-                    run_id.is_some() && run_id == self.former_primary.as_deref();
-                greeted.grants_no_locks && !is_former_primary
-            }
-            Err(_) => !addresses.has_reply() && addresses.accepted() != *self.used_address.lock(),
-        }
-    }
-
     /// Connects, logs in, and sends the [`Greeting`].
     #[inline(never)]
-    fn greet<'a>(
+    pub(super) fn greet<'a>(
         &'a self,
         endpoint: &'a Endpoint,
         addresses: &'a Addresses,
@@ -507,13 +487,14 @@ impl Dialler {
             server_info.get_or_insert_default().warn_unverified();
         }
         Ok(Greeted {
-            may_track: capabilities.is_genuine && !greeting.denies_tracking(),
+            may_track: established.hello.is_some() && !greeting.denies_tracking(),
             established,
             capabilities,
             server_info,
             address,
             grants_no_locks: is_replica && (!may_use_replica || info::is_read_only(replication)),
             statistics: greeting.statistics,
+            detour: Detour::default(),
         })
     }
 

@@ -20,6 +20,7 @@ use crate::node::redis::dialect::faults::{
     connect_fault, is_closed, is_login_refused, is_unavailable, refused, socket_fault,
     speaks_tls_fault,
 };
+use crate::node::redis::dialect::slots::field_value;
 use crate::node::redis::wire::{
     Command, Driver, ErrorReply, Multiplexer, Pending, RequestError, Value,
 };
@@ -223,7 +224,12 @@ impl Handshake<'_> {
                 Value::Error(error) if is_final(&error) => return Err(refusal(&error)),
                 // Envoy answers NOAUTH if it has a password, because it does not know HELLO.
                 Value::Error(_) => {}
-                reply => hello = Some(reply),
+                reply => {
+                    let role = field_value(&reply, "role");
+                    self.addresses
+                        .record_role(role.is_some_and(|it| it == b"replica"));
+                    hello = Some(reply);
+                }
             }
         }
 

@@ -5,7 +5,8 @@
 //! when it breaks, or when `silence` says so. `requests` sends each request with its checks: `memory` for
 //! restarts and failovers, and `lax_servers` for servers that accept writes which they should refuse.
 //! `exchange` is the future of one request. `databases` handles a server whose scripts ignore `SELECT`.
-//! `addresses` serves a host name with several addresses. `subscriptions` remembers those that fail.
+//! `addresses` chooses among those of a host name. `flushes` asks the server to announce those. `subscriptions` remembers those
+//! that fail.
 
 mod addresses;
 pub(crate) mod capabilities;
@@ -13,6 +14,7 @@ mod databases;
 mod dial;
 mod driver;
 pub(crate) mod exchange;
+pub(crate) mod flushes;
 mod greeting;
 pub(crate) mod handshake;
 pub(crate) mod lax_servers;

@@ -1,12 +1,13 @@
 //! Keeps one connection to a server open, and opens a new one when it is gone. `connections` has
-//! the rules, `replacement` reports a connection's faults to them, and `redial` dials for holders, `upgrade` looks for a better
-//! connection. `server_info` says what
+//! the rules, `replacement` reports a connection's faults to them, and `redial` dials for holders, `upgrade` looks for
+//! a better connection, and `detour` for an address that was passed. `server_info` says what
 //! is known of the server, and `requests` sends the requests.
 //!
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
 //! before their deadlines begin, and fail fast while the server is known to be down.
 
 mod connections;
+mod detour;
 mod redial;
 mod replacement;
 mod server_info;
@@ -23,6 +24,7 @@ use tokio::task::AbortHandle;
 
 use self::connections::{Connections, Next, Task};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
+use super::addresses::UsedPrimary;
 use super::capabilities::Capabilities;
 use super::dial::{DIAL_AGAIN, Dialled, Dialler};
 use super::memory::history::ServerHistory;
@@ -383,7 +385,12 @@ impl Shared {
         if let Some(info) = self.history.record(dialled.server_info.clone()) {
             self.dialler.watch.record(info, dialled.evidence.clone());
         }
-        *self.dialler.used_address.lock() = dialled.primary_address;
+        if let Some(address) = dialled.address.filter(|_| !dialled.grants_no_locks) {
+            let run_id = dialled.server_info.as_ref().map_or("", ServerInfo::run_id);
+            let run_id = run_id.to_owned();
+            *self.dialler.used_primary.lock() = Some(UsedPrimary { address, run_id });
+        }
+        self.dialler.lookups.forget_answers();
         let is_genuine = dialled.connection.capabilities.is_genuine;
         self.was_genuine.store(is_genuine, Ordering::Relaxed);
         self.dialler

@@ -2,7 +2,6 @@
 //! first bytes, so that a fault can say what answered if it is not Redis, or if only one side uses
 //! TLS.
 
-use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
@@ -13,9 +12,9 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
-use super::addresses::Addresses;
+use super::addresses::{Addresses, first_to_answer, in_fixed_order};
 use crate::node::latency::LatencyEstimate;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::config::lookups::Lookups;
@@ -48,13 +47,17 @@ pub(crate) async fn connect(
             is_announced,
         } => {
             let config = settings.config(*is_announced).await;
-            let (stream, peer) = connect_tcp(host, *port, addresses, first).await?;
+            // A balancer that ends TLS completes that handshake even if it has lost its server.
+            let decrypted = FirstBytes::default();
+            let (stream, peer) = connect_tcp(host, *port, addresses, &decrypted).await?;
             on_connected();
 
             let connector = tokio_rustls::TlsConnector::from(config);
             tokio::select! {
                 biased;
-                secured = LatencyEstimate::step(connector.connect(name.clone(), first.record(stream))) => Ok(Box::new(secured?)),
+                secured = LatencyEstimate::step(connector.connect(name.clone(), first.record(stream))) => {
+                    Ok(Box::new(decrypted.record(secured?)))
+                }
                 said = probe_plaintext(peer) => {
                     first.replace(said);
                     Err(io::Error::other("the server does not answer in TLS"))
@@ -134,7 +137,7 @@ async fn connect_tcp(
 ) -> io::Result<(Socket, SocketAddr)> {
     let candidates = match addresses.candidates() {
         Some(candidates) => candidates,
-        None => LatencyEstimate::step(resolve(host, port)).await?,
+        None => addresses.permitted(LatencyEstimate::step(resolve(host, port)).await?),
     };
     let Some((first, others)) = candidates.split_first() else {
         return Err(io::Error::other("no address found for host"));
@@ -186,17 +189,11 @@ pub(crate) async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>
         let name = (host.to_owned(), port);
         spawn_blocking(move || name.to_socket_addrs()).await?
     };
-    let found = Lookups::wait_for(repeat_while_silent(look_up)).await?;
-    Ok(in_fixed_order(found.collect()))
-}
-
-/// SAFETY RULE (protocol §5): a name server may rotate its answers, but all clients should choose the same
-/// address. The resolver only chooses the first family, because it knows which one has a route.
-fn in_fixed_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
-    let first_family = addresses.first().map(SocketAddr::is_ipv4);
-    addresses.sort_by_key(|it| (Some(it.is_ipv4()) != first_family, it.ip()));
-    addresses.truncate(MAX_ADDRESSES);
-    addresses
+    let looking_up = async {
+        let found = Lookups::wait_for(repeat_while_silent(look_up)).await?;
+        Ok(in_fixed_order(found.collect()))
+    };
+    Lookups::unless_recent((host, port), looking_up).await
 }
 
 /// Starts up to two more lookups while the first has no answer. After a lost packet, glibc asks again
@@ -210,34 +207,6 @@ async fn repeat_while_silent<T, F: Future<Output = io::Result<T>>>(
         Ok(found) = async { sleep(LOOK_UP_AGAIN).await; look_up().await } => Ok(found),
         Ok(found) = async { sleep(3 * LOOK_UP_AGAIN).await; look_up().await } => Ok(found),
     }
-}
-
-/// SAFETY RULE (protocol §5): the first address has a head start. Two addresses, such as those of
-/// `localhost`, may lead to two servers, and all clients should choose the same.
-async fn first_to_answer<T>(
-    mut first: Cold<'static, io::Result<T>>,
-    others: impl Iterator<Item = Cold<'static, io::Result<T>>>,
-) -> io::Result<T> {
-    let (mut connecting, mut outcome) = match timeout(FIRST_ADDRESS_HEAD_START, &mut first).await {
-        Ok(Ok(stream)) => return Ok(stream),
-        Ok(failed) => (Vec::new(), failed),
-        Err(elapsed) => (vec![first], Err(elapsed.into())),
-    };
-    connecting.extend(others);
-
-    while outcome.is_err() && !connecting.is_empty() {
-        outcome = poll_fn(|context| {
-            for at in 0..connecting.len() {
-                if let Poll::Ready(outcome) = connecting[at].as_mut().poll(context) {
-                    drop(connecting.remove(at));
-                    return Poll::Ready(outcome);
-                }
-            }
-            Poll::Pending
-        })
-        .await;
-    }
-    outcome
 }
 
 /// Disables Nagle's algorithm, and enables TCP keepalive. Lets the kernel notice a vanished server
@@ -349,12 +318,6 @@ const SILENT_HANDSHAKE: Duration = Duration::from_secs(1);
 #[cfg(feature = "tls")]
 const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How many of a name's addresses are tried.
-const MAX_ADDRESSES: usize = 8;
-
-/// Short enough for a wait of 50 ms to get its lock beside a dead first address.
-const FIRST_ADDRESS_HEAD_START: Duration = Duration::from_millis(20);
-
 const LOOK_UP_AGAIN: Duration = Duration::from_millis(500);
 
 #[cfg(all(test, target_os = "linux"))]
@@ -410,13 +373,22 @@ mod tests {
         }
     }
 
-    #[test]
-    fn addresses_are_sorted_within_the_resolver_s_order_of_families() {
-        let [low, high, six] =
-            ["10.0.0.4:1", "10.0.0.7:1", "[::1]:1"].map(|it| it.parse().unwrap());
+    #[cfg(all(feature = "tls", has_testkit))]
+    #[tokio::test]
+    async fn the_bytes_of_a_tls_handshake_are_no_reply() {
+        use crate::node::redis::config::address::{self, Target};
 
-        assert_eq!(in_fixed_order(vec![high, low, six]), [low, high, six]);
-        assert_eq!(in_fixed_order(vec![six, high, low]), [six, low, high]);
+        let server = redsync_testkit::RedisServer::builder().tls().start();
+        let Target::Server(endpoint) = address::parse(&server.tls_url()).unwrap().target else {
+            panic!("it is a plain server");
+        };
+        let (addresses, first) = (Addresses::default(), FirstBytes::default());
+
+        let _stream = connect(&endpoint, &addresses, &first, &|| ())
+            .await
+            .unwrap();
+
+        assert!(!first.read().is_empty() && !addresses.has_reply());
     }
 
     async fn connected() -> TcpStream {

@@ -1,5 +1,6 @@
 //! Parses `INFO`: the server's identity, its uptime and its version.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::client::Command;
@@ -46,6 +47,8 @@ pub(crate) struct ServerInfo {
     pub(crate) needs_replicas: bool,
     grants_when_cut_off: bool,
     pub(crate) health_warnings: Vec<String>,
+    /// An address that the dial has passed on the way to this server, because it did not answer.
+    pub(crate) silent_address: Option<SocketAddr>,
 }
 
 impl ServerInfo {
@@ -102,6 +105,7 @@ impl ServerInfo {
             replicas: replica_count(replication),
             grants_when_cut_off: risky_settings::grants_when_cut_off(replication),
             health_warnings: health_warnings(&answers.join("\n")),
+            silent_address: None,
         })
     }
 
@@ -308,6 +312,14 @@ impl ServerInfo {
             self.health_warnings
                 .push(risky_settings::cut_off(None).in_words());
         }
+    }
+
+    /// Records the [`silent_address`](Self::silent_address), and warns of it.
+    pub(crate) fn record_silence(&mut self, address: SocketAddr) {
+        self.silent_address = Some(address);
+        self.health_warnings.push(format!(
+            "its address {address} does not answer, so redsync uses another one for now"
+        ));
     }
 
     /// Adds the warning that the client has not checked the server's certificate.

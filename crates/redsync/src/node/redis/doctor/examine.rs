@@ -12,7 +12,8 @@ use super::failover_time::{
     Tuning, failover_pause, longest_cut_off, slow_failover, unbacked_cut_off,
 };
 use super::finding::{Finding, Severity};
-use super::host_name::several_primaries;
+use super::flushes::unheard_flushes;
+use super::host_name::{several_primaries, silent_address};
 use super::markers::marker_notes;
 use super::members::{Member, refused_logins};
 use super::node_timeouts::NodeTimeouts;
@@ -104,7 +105,11 @@ pub(crate) async fn examine(
         cut_off,
         uptime: uptime.unwrap_or(Uptime::Unknown),
         round_trip,
-        run: route.single().and_then(|server| server.server_run()),
+        // The pause for a silent address is this client's own, and has a finding of its own.
+        run: (route.single().and_then(|server| server.server_run())).map(|run| ServerRun {
+            silent_address: None,
+            ..run
+        }),
         tuning: Tuning::of(route, &report.info, !report.replicas_needed.is_empty()),
         report,
     };
@@ -158,6 +163,8 @@ impl Examiner<'_> {
             None => note_on_proxy(route, self.name, info),
         };
 
+        let silent = silent_address(route);
+
         // Each other server needs a new connection, which takes up to three round trips with TLS.
         let limit = self.timeout.as_duration() * 2 + self.round_trip * 3;
         let (obstacle, members, sentinels, successors, primaries) = tokio::join!(
@@ -188,6 +195,11 @@ impl Examiner<'_> {
         findings.extend(sentinels);
         findings.extend(successors);
         findings.extend(primaries);
+        findings.extend(silent);
+        if self.run.is_some() {
+            // Last, because a proxy may close the connection at it.
+            findings.extend(unheard_flushes(route, self.name).await);
+        }
 
         Ok(Results {
             findings,

@@ -1,4 +1,5 @@
-//! Finds a host name that leads to several primaries, as when two projects on one network both call theirs `redis`.
+//! Finds a host name that leads to several primaries, as when two projects on one network both call theirs `redis`,
+//! or that has a silent address.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -14,6 +15,16 @@ use crate::node::redis::dialect::info::{field, is_cluster_member};
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Value};
 use crate::sync::join_all;
+
+pub(super) fn silent_address(route: &Route) -> Option<Finding> {
+    let address = route.single()?.known_info()?.silent_address?;
+    let message = format!(
+        "its address {address} accepts connections but does not answer, so new clients use another \
+         one, after a pause as for a restart"
+    );
+    let finding = Finding::new(Severity::Warning, "silent_address", message);
+    Some(finding.with_fix("repair what listens there, or take that address out of the name"))
+}
 
 /// Asks each address of the URL's host, for up to `limit`. Any client may log in at each of them.
 pub(super) async fn several_primaries(

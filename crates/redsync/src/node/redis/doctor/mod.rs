@@ -13,6 +13,7 @@ mod data_loss;
 pub(crate) mod examine;
 mod failover_time;
 pub(crate) mod finding;
+mod flushes;
 mod host_name;
 mod markers;
 mod members;

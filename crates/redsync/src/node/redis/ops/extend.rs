@@ -43,9 +43,10 @@ async fn extend_alone(
             })
             .number(fence)
             .number(retention);
-        match claim.purpose {
-            Purpose::HoldRetry => command.arg("at least"),
-            _ => command,
+        if claim.purpose.keeps_later_end() {
+            command.arg("at least")
+        } else {
+            command
         }
     };
 

@@ -125,7 +125,7 @@ impl FailoverGuard<'_> {
             .contested_fault(&connection, claim, extended, sent, epoch)
             .await;
         // No guard trusts the lease of a minimum hold, so it is enough that there is no rival.
-        let is_hold = claim.purpose != Purpose::Work;
+        let is_hold = matches!(claim.purpose, Purpose::Hold | Purpose::HoldRetry);
         match is_hold && fault.rivals_for() == Some(Duration::ZERO) {
             true => Ok(()),
             false => Err(fault),

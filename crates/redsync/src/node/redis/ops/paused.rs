@@ -20,7 +20,10 @@ use crate::protocol::{LockName, Token};
 #[inline]
 pub(super) fn held_back_for(route: &Route, claim: &Claim) -> Option<Duration> {
     let rule = claim.pause_rule?;
-    let is_caller = matches!(claim.purpose, Purpose::Work | Purpose::Rejoin);
+    let is_caller = matches!(
+        claim.purpose,
+        Purpose::Work | Purpose::Requeue | Purpose::Rejoin
+    );
     route.single().filter(|_| is_caller)?.held_back_for(rule)
 }
 
@@ -57,7 +60,8 @@ pub(super) enum Entry {
 /// Decides on `places`, of which there is at least one.
 ///
 /// Waiters join the queue only at the end of the pause, which keeps their order. Each may find that end a
-/// second later than another, because a server counts its uptime in whole seconds.
+/// second later than another, because a server counts its uptime in whole seconds. The other second is for a
+/// waiter that is late.
 pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
     let claims: Vec<&Claim> = places.iter().map(|place| &place.claim).collect();
     // The others get a grant that does not count, and ask again as usual.
@@ -70,7 +74,7 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
         };
     };
 
-    if let Some(until_joining) = left.checked_sub(Duration::from_secs(1))
+    if let Some(until_joining) = left.checked_sub(Duration::from_secs(2))
         && let Ok(look) = Box::pin(inspect(route, &places[0].claim.name)).await
         && let Some(micros) = look.micros
         && let Some(holder) = obstacle(look, &claims, left)

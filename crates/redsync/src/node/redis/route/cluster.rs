@@ -327,6 +327,8 @@ impl Cluster {
     /// Polls the other members for the slot map until the unresponsive primary has lost all its
     /// slots, because a replica has taken over. Stops if no request has waited for it for a while.
     async fn seek_successor(self: Arc<Self>, slot: Option<u16>, silent: HostAndPort) {
+        // The first poll also asks the URL's hosts, because the other members may hang too.
+        let mut hosts = self.membership.seeds();
         while self
             .topology
             .lock()
@@ -336,12 +338,19 @@ impl Cluster {
         {
             // Only one member per poll, because all clients of the unresponsive server are polling
             // now.
-            let others = self.membership.all_but(std::slice::from_ref(&silent));
+            let mut others = self.membership.all_hosts();
+            others.retain(|host| *host != silent);
             let Some(other) = random::choose(others) else {
                 return;
             };
-            if let Ok(Ok(map)) = timeout(REFRESH_INTERVAL, self.fetch_slots(&other)).await
-                && let map = self.verified(map, &other).await
+            hosts.retain(|host| *host != silent && *host != other);
+            hosts.push(other);
+
+            let asked = std::mem::take(&mut hosts);
+            let is_replaced = |map: &SlotMap| !map.has_primary(&silent);
+            let polling = self.membership.first_map(&asked, &is_replaced);
+            if let Ok(Ok((map, sender))) = timeout(REFRESH_INTERVAL, polling).await
+                && let map = self.verified(map, sender).await
                 && !map.has_primary(&silent)
             {
                 self.apply_slots(map);

@@ -57,12 +57,13 @@ impl ServerHistory {
         Some(Arc::clone(last.insert(info)))
     }
 
-    /// Records a further INFO on the same connection. The connection's health warnings are kept.
+    /// Records a further INFO on the same connection. The connection's health warnings and its detour are kept.
     pub(crate) fn record_again(&self, mut server_info: ServerInfo) -> Arc<ServerInfo> {
         if let Some(last) = self.last() {
             server_info
                 .health_warnings
                 .clone_from(&last.health_warnings);
+            server_info.silent_address = last.silent_address;
         }
 
         self.record(Some(server_info)).unwrap_or_default()

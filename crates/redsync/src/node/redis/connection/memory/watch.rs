@@ -45,6 +45,8 @@ struct State {
     watchers: Vec<(Weak<dyn Watcher>, usize)>,
     /// The server's count of flushes, as far as the clients have heard of them. `None` if they hear of none.
     flushes: Option<u64>,
+    /// How often they have been told of a loss.
+    notices: u32,
 }
 
 /// What one handshake has shown besides INFO.
@@ -58,6 +60,8 @@ pub(crate) struct Evidence {
     is_witnessed: bool,
     /// True if the connection has asked the server to announce each flush.
     pub(crate) hears_flushes: bool,
+    /// A silent address that the client has passed to reach an unknown server, and when.
+    silence: Option<(SocketAddr, TimerInstant)>,
 }
 
 impl ServerWatch {
@@ -139,10 +143,21 @@ impl ServerWatch {
 
         let flushes = info.flushes().filter(|_| evidence.hears_flushes);
         let heard_of = std::mem::replace(&mut state.flushes, flushes);
+        evidence.silence = info.silent_address.map(|it| (it, TimerInstant::now()));
         let cause = match state.known.take() {
             Some((earlier, known)) if info.continues(&earlier) => {
                 let promotion = known.promotion.or_older(evidence.promotion);
-                evidence = Evidence { promotion, ..known };
+                // A run id that the client has reached before needs no new pause.
+                let silence = if info.run_id().is_empty() {
+                    evidence.silence
+                } else {
+                    evidence.silence.and(known.silence)
+                };
+                evidence = Evidence {
+                    promotion,
+                    silence,
+                    ..known
+                };
                 (heard_of.is_some() && flushes > heard_of).then_some(Forgetting::Flush)
             }
             None if !info.was_replica() => None,
@@ -171,7 +186,15 @@ impl ServerWatch {
         self.tell(Forgetting::Flush);
     }
 
+    pub(crate) fn notices(&self) -> u32 {
+        self.state.lock().notices
+    }
+
     fn tell(&self, cause: Forgetting) {
+        let mut state = self.state.lock();
+        state.notices = state.notices.wrapping_add(1);
+        drop(state);
+
         for (watcher, node) in self.watchers() {
             watcher.forgot(node, cause);
         }
@@ -245,6 +268,7 @@ impl ServerWatch {
             has_kept_data: evidence.has_kept_data,
             is_witnessed: evidence.is_witnessed,
             restart_guard: None,
+            silent_address: evidence.silence.map(|(address, at)| (address, elapsed(at))),
         })
     }
 

@@ -95,6 +95,11 @@ impl ReconnectingConnection {
         self.shared.dialler.watch.run()
     }
 
+    /// Returns how often the server has been found to have lost leases.
+    pub(crate) fn notices(&self) -> u32 {
+        self.shared.dialler.watch.notices()
+    }
+
     /// Returns what is left of the server's pause, if that keeps a lock with this `rule` from being granted.
     #[inline]
     pub(crate) fn held_back_for(&self, rule: PauseRule) -> Option<Duration> {

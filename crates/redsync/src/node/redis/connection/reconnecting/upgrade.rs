@@ -4,6 +4,7 @@
 //! second one, and switches if that is better. Otherwise it closes the second one, and doubles the
 //! pause. No request waits for any of this.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
+use super::detour::end_detour;
 use crate::clock::node::TimerInstant;
 use crate::node::CONNECT_TIMEOUT;
 use crate::node::redis::config::lookups::Lookups;
@@ -22,10 +24,12 @@ use crate::node::redis::dialect::scripts;
 use crate::node::redis::wire::{Command, Value};
 use crate::runtime::cold::Cold;
 
-/// Ends after an upgrade, or with `None` when `connection` is gone. A healthy connection needs no timer.
+/// Ends after an upgrade, or with `None` when `connection` is gone. Its dial has `passed` these
+/// addresses. A healthy connection needs no timer.
 pub(super) fn upgrade_when_needed(
     shared: &Arc<Shared>,
     connection: &Arc<Connection>,
+    passed: Vec<SocketAddr>,
 ) -> Cold<'static, Option<()>> {
     let has_flaws = connection.capabilities.flaws > 0;
     let timeouts = connection.missed_replies.subscribe();
@@ -36,6 +40,7 @@ pub(super) fn upgrade_when_needed(
         // Each search has its own pauses, because a proxy's flaws may have lasted for months.
         let _old = tokio::select! {
             biased;
+            old = end_detour(&shared, &connection, passed) => old?,
             old = search(&shared, &connection, Goal::FewerFlaws), if has_flaws => old?,
             old = search_after(timeouts, &shared, &connection, Goal::Faster) => old?,
             old = search_after(missed_trips, &shared, &connection, Goal::TwoTrips) => old?,
@@ -125,7 +130,7 @@ impl Shared {
             Goal::FewerFlaws => Some(old.capabilities.handshake),
         };
         let lookups = Lookups::default();
-        let dial = lookups.scope(Arc::clone(&self.dialler).dial(None, better_than));
+        let dial = lookups.scope(Arc::clone(&self.dialler).dial(None, Vec::new(), better_than));
         let new = lookups.timeout(CONNECT_TIMEOUT, dial).await?.ok()?;
 
         let (old_flaws, new_flaws) = (old.capabilities.flaws, new.connection.capabilities.flaws);

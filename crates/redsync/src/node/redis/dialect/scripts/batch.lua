@@ -6,7 +6,7 @@
 --        f  acquire a fence:  expiry, the proposed fence, its retention; times in milliseconds
 --        e  extend:           expiry
 --        x  extend a fence:   expiry, the fence, retention
---        b, p                 as e and x, but a free name is put back, which answers 2
+--        b, p                 as e and x, but a later end stays, and a free name is put back, which answers 2
 --        r  release:          nothing more
 -- Reply  for each request: nil: repeat it individually; {holder's token, milliseconds left or -1}:
 --        another token has the lease; a number: done. For f the number is the fence counter, for x
@@ -33,6 +33,10 @@ local function is_set(key, value, expiry, ...)
   return set and set.ok ~= nil
 end
 
+local function extend(lease, expiry, keeps_later_end)
+  return keeps_later_end and call('PTTL', lease) >= tonumber(expiry) or call('PEXPIRE', lease, expiry) == 1
+end
+
 while ARGV[at] do
   local kind, token, lease, key = ARGV[at], ARGV[at + 1], KEYS[at_key], KEYS[at_key + 1]
   local reply = false
@@ -43,7 +47,7 @@ while ARGV[at] do
       reply = 1
     end
   elseif kind == 'e' or kind == 'b' then
-    reply = call('GET', lease) == token and call('PEXPIRE', lease, ARGV[at + 2]) == 1 and 1
+    reply = call('GET', lease) == token and extend(lease, ARGV[at + 2], kind == 'b') and 1
       or kind == 'b' and is_set(lease, token, ARGV[at + 2], 'NX') and 2
     at, at_key = at + 3, at_key + 1
   else
@@ -53,7 +57,7 @@ while ARGV[at] do
     if kind ~= 'f' then
       local counter = counter_at(key)
       if is_fence(counter) and counter >= tonumber(proposal) and call('GET', lease) == token
-        and call('PEXPIRE', key, retention) == 1 and call('PEXPIRE', lease, expiry) == 1 then
+        and call('PEXPIRE', key, retention) == 1 and extend(lease, expiry, kind == 'p') then
         reply = -counter
       elseif kind == 'p' and counter and counter < tonumber(proposal) and is_set(lease, token, expiry, 'NX') then
         reply = is_set(key, proposal, retention) and 2

@@ -5,7 +5,8 @@
 -- KEYS     as in lib/queue.lua
 -- ARGV[1]  the waiters' contact; see lib/queue.lua
 -- ARGV[2]  '1': a token that has the lease yields it; '0': it keeps the lease; '2': the same, but
---          nobody is granted one, and the holder of a free name is ''
+--          nobody is granted one, and the holder of a free name is ''; '3': as '2' if the name is free
+--          and no token has an entry, as after a flush, and otherwise as '0'
 -- ARGV[3…] six for each token: token, expiry in milliseconds, ticket, round, proposed fence or 0,
 --          retention of the fence counter in milliseconds
 -- Reply    {holder's token, milliseconds left or -1, microseconds of this server's clock, and one
@@ -64,6 +65,12 @@ end
 now = now or now_micros(FENCE, true)
 local yields = ARGV[2] == '1'
 
+-- SAFETY RULE (protocol §10): a waiter may have sent this request before it could hear of a flush.
+local is_forgotten = ARGV[2] == '3' and not holder
+for i = 3, #ARGV, 6 do
+  is_forgotten = is_forgotten and not position(ARGV[i])
+end
+
 -- The tokens of this request. They get the reply, so they need no push.
 local callers, has_value = {}, holder
 for i = 3, #ARGV, 6 do
@@ -107,7 +114,7 @@ for i = 3, #ARGV, 6 do
   end
 end
 
-if ARGV[2] == '2' then
+if ARGV[2] == '2' or is_forgotten then
   holder = holder or ''
 elseif not holder or is_read or (yields and callers[holder]) then
   holder = hand_over(callers, now, is_read, has_value)

@@ -1,0 +1,63 @@
+//! Returns to an address that a dial has passed, as soon as a primary answers there (protocol §5).
+//!
+//! One dial is always waiting at a silent address. It is repeated only while the connection is in use, so an
+//! idle client does not dial.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Shared;
+use crate::node::CONNECT_TIMEOUT;
+use crate::node::redis::connection::dial::DIAL_AGAIN;
+use crate::node::redis::connection::open::Connection;
+
+/// Returns the `old` connection once one of the `passed` addresses has replaced it, and `None` if it is gone.
+///
+/// SAFETY RULE (protocol §5): the client switches even to another run id, because new clients use that server.
+pub(super) async fn end_detour(
+    shared: &Weak<Shared>,
+    old: &Weak<Connection>,
+    mut passed: Vec<SocketAddr>,
+) -> Option<Arc<Connection>> {
+    let mut backoff = DIAL_AGAIN;
+    while !passed.is_empty() {
+        let replies = old.upgrade()?.wire.replies();
+        let until_used = async |pause: Duration| {
+            sleep(pause).await;
+            while old.upgrade()?.wire.replies() == replies
+                && !shared.upgrade()?.dialler.watch.has_holder()
+            {
+                sleep(DIAL_AGAIN).await;
+            }
+            Some(())
+        };
+
+        let dialler = Arc::clone(&shared.upgrade()?.dialler);
+        let dialled = tokio::select! {
+            biased;
+            dialled = dialler.dial(None, passed.clone(), None) => dialled,
+            // This dial may never be answered, although a new one would be.
+            used = until_used(CONNECT_TIMEOUT) => {
+                used?;
+                continue;
+            }
+        };
+
+        match dialled {
+            Ok(new) if new.grants_no_locks => passed.retain(|it| Some(*it) != new.address),
+            Ok(new) => {
+                let old = old.upgrade()?;
+                return shared.upgrade()?.switch(&old, new).then_some(old);
+            }
+            Err(_) => {
+                until_used(backoff).await?;
+                backoff = CONNECT_TIMEOUT.min(backoff * 2);
+            }
+        }
+    }
+    pending().await
+}
