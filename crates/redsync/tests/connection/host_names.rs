@@ -2,7 +2,7 @@
 
 use redsync::Redsync;
 use redsync::redis::Credentials;
-use redsync_testkit::{Proxy, RedisServer, ms, secs, servers, wait_until};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, ms, secs, servers, wait_until};
 use tokio::time::{Instant, sleep};
 
 use crate::support::network::{Condition, Network, simulate};
@@ -127,6 +127,43 @@ fn past_a_silent_address_a_client_pauses_names_it_and_returns_when_it_answers() 
             waiter.abort();
         });
     }
+}
+
+#[test]
+fn a_client_does_not_leave_an_address_that_it_has_used_for_an_unrelated_server() {
+    let servers = servers(2);
+    let unrelated = Front::before(&servers[1], &[Quirk::InfoShows("uptime_in_seconds", "900")]);
+    for condition in [Condition::Closing, Condition::Frozen] {
+        simulate(async |network| {
+            network.set_localhost_ports(&[servers[0].port(), unrelated.port()]);
+            let locks = network.client("redis://localhost");
+            assert_locks_on(&locks, &servers[0]).await;
+
+            network.set(&servers[0], condition);
+
+            for _ in 0..10 {
+                locks.mutex("name").try_lock().await.unwrap_err();
+                sleep(secs(1)).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn an_idle_client_chooses_anew_once_the_silent_address_has_closed() {
+    let servers = servers(2);
+    simulate(async |network| {
+        network.set(&servers[0], Condition::Frozen);
+        let locks = client(network, &servers, "");
+        assert_locks_on(&locks, &servers[1]).await;
+        sleep(secs(10)).await;
+
+        network.set(&servers[0], Condition::Refusing);
+        sleep(secs(10)).await;
+        network.heal();
+
+        assert_locks_on(&locks, &servers[0]).await;
+    });
 }
 
 #[test]

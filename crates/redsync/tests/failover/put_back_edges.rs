@@ -188,6 +188,36 @@ fn a_renewal_that_arrives_right_after_a_flush_gets_no_grant() {
     });
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiter_that_is_held_back_proposes_no_time_that_has_yet_to_come() {
+    let server = RedisServer::start();
+    hold_without_guard(&server).await;
+    let _waiter = tokio::spawn(still_client([server.url()]).mutex("name").fenced().lock());
+    let proposal = || {
+        let entry = server.command(&["ZRANGE", "{name}:redsync:line", "1", "1"]);
+        let entry = entry.array().first()?.text().to_owned();
+        entry
+            .split('\0')
+            .nth(1)?
+            .split(':')
+            .nth(3)?
+            .parse::<u64>()
+            .ok()
+    };
+    wait_until("it waits", DEADLINE, || proposal().is_some());
+    let before = proposal();
+
+    for _ in 0..2 {
+        server.flushall();
+        server.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
+        wait_until("it is back", DEADLINE, || proposal().is_some());
+    }
+
+    // Its clock stands still, but it follows that of the server.
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_micros();
+    assert!(before <= proposal() && u128::from(proposal().unwrap()) <= now + 100_000);
+}
+
 #[test]
 fn a_request_that_waits_for_its_connection_through_a_flush_gets_no_grant() {
     let server = RedisServer::start();

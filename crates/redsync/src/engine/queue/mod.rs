@@ -189,12 +189,9 @@ impl Queue {
             let state = &entry.waiter.state;
             match *placed {
                 Placed::Queued(_) => {
-                    state.lock().leases.queued(index, *number, now);
-                    // SAFETY RULE (protocol §10): a former primary may grant fences during the pause. So a waiter
-                    // that is held back proposes the time of its next request.
-                    if let Some(time) = entered.held_back_for {
-                        state.propose_time_after(now, time);
-                    }
+                    let mut inner = state.lock();
+                    inner.leases.queued(index, *number, now);
+                    inner.proposes_the_time |= entered.held_back_for.is_some();
                 }
                 Placed::Granted(fence) => {
                     if let Err(withheld) = state.granted(index, *number, fence, uptime, now) {
@@ -259,9 +256,7 @@ impl Queue {
             let state = &entry.waiter.state;
             state.failed(index, *number, &error);
             // The waiter may miss a whole pause, and no other node has the counter.
-            if state.engine.nodes.len() == 1 {
-                state.propose_time_after(now, Duration::ZERO);
-            }
+            state.lock().proposes_the_time |= state.engine.nodes.len() == 1;
         }
 
         let needs_remedy = error.remedy().is_some();
@@ -441,6 +436,10 @@ impl TokenState {
     pub(super) fn queue_entry(&self, ticket: Ticket, number: RequestNumber) -> Place {
         let mut claim = self.config.claim.clone();
         if let Some(proposal) = &mut claim.fence {
+            let (engine, proposes_the_time) = (&self.engine, self.lock().proposes_the_time);
+            if proposes_the_time {
+                self.propose(engine.node_clocks.time(&engine.clock, engine.clock.now()));
+            }
             proposal.fence = ticket.max(self.lock().proposed_fence).into();
         }
         Place::new(claim, ticket, number.round())
@@ -451,15 +450,6 @@ impl TokenState {
     pub(crate) fn propose(&self, min_fence: Ticket) {
         let mut inner = self.lock();
         inner.proposed_fence = inner.proposed_fence.max(min_fence);
-    }
-
-    fn propose_time_after(&self, now: Instant, time: Duration) {
-        let micros = self
-            .engine
-            .node_clocks
-            .time(&self.engine.clock, now)
-            .as_micros();
-        self.propose(Ticket::from_micros(micros + time.as_micros() as u64));
     }
 
     /// Records a grant that node `index` pushed, and returns whether it counts.

@@ -15,8 +15,10 @@ use tokio::time::{sleep, timeout};
 use super::dial::{DIAL_AGAIN, Dialler, Greeted};
 use super::handshake::HandshakeMode;
 use super::stream::FirstBytes;
+use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::dialect::info::ServerInfo;
 use crate::runtime::cold::Cold;
 use crate::sync::Mutex;
 
@@ -71,7 +73,8 @@ pub(super) struct Detour {
 pub(super) struct UsedPrimary {
     pub(super) address: SocketAddr,
     /// Empty if the server hides it.
-    pub(super) run_id: String,
+    pub(super) info: ServerInfo,
+    pub(super) connected_at: TimerInstant,
 }
 
 /// The result of a handshake, and whether a further address may be better.
@@ -118,12 +121,12 @@ impl Dialler {
 
             let searching = self.search(endpoint, others, better_than);
             match self.lookups.timeout(OTHERS_TIMEOUT, searching).await {
-                Some(Outcome::Final(Ok(mut next))) => {
-                    if let Some(closing) = addresses.accepted().filter(|_| !addresses.has_reply()) {
-                        self.pass_closing(closing, &mut next);
+                Some(Outcome::Final(Ok(next))) => match addresses.accepted() {
+                    Some(closing) if !addresses.has_reply() => {
+                        Outcome::Final(self.pass_closing(closing, next).map_or(first, Ok))
                     }
-                    Outcome::Final(Ok(next))
-                }
+                    _ => Outcome::Final(Ok(next)),
+                },
                 Some(Outcome::Final(Err(other))) => Outcome::Final(first.map_err(|fault| {
                     let remark = format!(" (at its other address: {})", other.message().cause());
                     fault.reworded(|message| message.followed_by(remark))
@@ -160,17 +163,10 @@ impl Dialler {
         addresses: &Addresses,
         better_than: Option<HandshakeMode>,
     ) -> Option<Greeted> {
-        let used = self
-            .used_primary
-            .lock()
-            .as_ref()
-            .map(|it| it.run_id.clone());
-        let needed_run_id = match used {
-            _ if self.former_primary.is_some() => return None,
-            _ if !self.address.failover.is_possible() => None,
-            Some(run_id) if !run_id.is_empty() => Some(run_id),
-            _ => return None,
-        };
+        let is_guarded = self.address.failover.is_possible();
+        if self.former_primary.is_some() || (is_guarded && self.used_primary.lock().is_none()) {
+            return None;
+        }
 
         let silent = loop {
             sleep(DIAL_AGAIN).await;
@@ -184,7 +180,7 @@ impl Dialler {
         let Outcome::Final(Ok(mut next)) = searched else {
             return None;
         };
-        if needed_run_id.is_some_and(|run_id| run_id != next.run_id()) {
+        if !self.may_leave(silent, &next) || (is_guarded && !self.has_used_run(next.run_id())) {
             return None;
         }
 
@@ -195,13 +191,30 @@ impl Dialler {
         Some(next)
     }
 
-    /// SAFETY RULE (protocol §5): a port forwarder also closes while its server restarts. A client that has used
-    /// that server notices another one by its run id. Without a run id, it must assume the worst.
-    fn pass_closing(&self, closing: SocketAddr, next: &mut Greeted) {
+    /// Returns `next` if the client may go on to it. A port forwarder also closes while its server restarts.
+    fn pass_closing(&self, closing: SocketAddr, mut next: Greeted) -> Option<Greeted> {
         next.detour.passed.push(closing);
+        // Without a run id, a client cannot tell whether it has left its server.
         if next.run_id().is_empty() && self.has_used(Some(closing)) {
             next.detour.silent = Some(closing);
         }
+        self.may_leave(closing, &next).then_some(next)
+    }
+
+    /// SAFETY RULE (protocol §5): a client leaves an address that it has used only for the same server, or for
+    /// its successor. On an unrelated one, a holder would outlive its lease on the first.
+    fn may_leave(&self, address: SocketAddr, next: &Greeted) -> bool {
+        match (&*self.used_primary.lock(), &next.server_info) {
+            (Some(used), Some(info)) if used.address == address => {
+                info.may_succeed(&used.info, used.connected_at)
+            }
+            _ => true,
+        }
+    }
+
+    fn has_used_run(&self, run_id: &str) -> bool {
+        let used = self.used_primary.lock();
+        !run_id.is_empty() && used.as_ref().is_some_and(|it| it.info.run_id() == run_id)
     }
 
     fn has_used(&self, address: Option<SocketAddr>) -> bool {

@@ -89,8 +89,7 @@ pub(super) struct Dialled {
     pub(super) evidence: Evidence,
     pub(super) address: Option<SocketAddr>,
     pub(super) grants_no_locks: bool,
-    /// The addresses of its [`Detour`].
-    pub(super) passed: Vec<SocketAddr>,
+    pub(super) detour: Detour,
 }
 
 /// A connection whose server has answered the [`Greeting`].
@@ -98,7 +97,7 @@ pub(super) struct Greeted {
     established: Established,
     capabilities: Capabilities,
     /// `None` if the server refuses INFO.
-    server_info: Option<ServerInfo>,
+    pub(super) server_info: Option<ServerInfo>,
     /// The reply to `INFO stats`, or empty.
     statistics: String,
     address: Option<SocketAddr>,
@@ -381,7 +380,7 @@ impl Dialler {
             evidence,
             address,
             grants_no_locks,
-            passed: detour.passed,
+            detour,
         })
     }
 

@@ -386,9 +386,11 @@ impl Shared {
             self.dialler.watch.record(info, dialled.evidence.clone());
         }
         if let Some(address) = dialled.address.filter(|_| !dialled.grants_no_locks) {
-            let run_id = dialled.server_info.as_ref().map_or("", ServerInfo::run_id);
-            let run_id = run_id.to_owned();
-            *self.dialler.used_primary.lock() = Some(UsedPrimary { address, run_id });
+            *self.dialler.used_primary.lock() = Some(UsedPrimary {
+                address,
+                info: dialled.server_info.clone().unwrap_or_default(),
+                connected_at: TimerInstant::now(),
+            });
         }
         self.dialler.lookups.forget_answers();
         let is_genuine = dialled.connection.capabilities.is_genuine;

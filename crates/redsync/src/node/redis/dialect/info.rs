@@ -20,6 +20,8 @@ pub(crate) struct ServerInfo {
     generation: u64,
     /// The id of the server's data history. A promotion begins a new history, but so may a backup.
     replication_id: String,
+    /// The id of the history before that. Zeros if there was none.
+    former_replication_id: String,
     /// `None` if the server hides its command statistics, or if the client has not asked for them.
     command_counts: Option<CommandCounts>,
     /// False if the server hides its replication.
@@ -84,6 +86,7 @@ impl ServerInfo {
             run_id: field(server, "run_id").unwrap_or_default().to_owned(),
             generation: 0,
             replication_id: replication_id.to_owned(),
+            former_replication_id: former.to_owned(),
             command_counts: None,
             has_role: field(replication, "role").is_some(),
             is_replica: field(replication, "role") == Some("slave"),
@@ -233,6 +236,15 @@ impl ServerInfo {
     /// Returns true if the client has seen no restart, replacement or promotion since an `earlier` INFO.
     pub(crate) fn continues(&self, earlier: &Self) -> bool {
         self.is_same_process(earlier) && self.took_over_at == earlier.took_over_at
+    }
+
+    /// Returns false if this server is certainly unrelated to one that was alive at an `earlier` time: it is not the same
+    /// process, has not been its replica, and has not started since.
+    pub(crate) fn may_succeed(&self, earlier: &Self, at: TimerInstant) -> bool {
+        let histories = [&self.replication_id, &self.former_replication_id];
+        self.run_id == earlier.run_id
+            || histories.contains(&&earlier.replication_id)
+            || self.started.is_none_or(|started| started >= at)
     }
 
     pub(crate) const fn was_replica(&self) -> bool {

@@ -60,8 +60,8 @@ pub(super) enum Entry {
 /// Decides on `places`, of which there is at least one.
 ///
 /// Waiters join the queue only at the end of the pause, which keeps their order. Each may find that end a
-/// second later than another, because a server counts its uptime in whole seconds. The other second is for a
-/// waiter that is late.
+/// second later than another, because a server counts its uptime in whole seconds. So they join 1.4 s before, which
+/// leaves some time for one that is late.
 pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
     let claims: Vec<&Claim> = places.iter().map(|place| &place.claim).collect();
     // The others get a grant that does not count, and ask again as usual.
@@ -74,7 +74,7 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
         };
     };
 
-    if let Some(until_joining) = left.checked_sub(Duration::from_secs(2))
+    if let Some(until_joining) = left.checked_sub(Duration::from_millis(1_400))
         && let Ok(look) = Box::pin(inspect(route, &places[0].claim.name)).await
         && let Some(micros) = look.micros
         && let Some(holder) = obstacle(look, &claims, left)

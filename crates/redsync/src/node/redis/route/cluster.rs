@@ -16,6 +16,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use self::slot_records::SlotRecords;
@@ -52,6 +53,7 @@ pub(crate) struct Cluster {
     refreshing: tokio::sync::Mutex<()>,
     /// The lookups of that refresh.
     lookups: Lookups,
+    found_successor: Notify,
 }
 
 /// What the client knows of the cluster.
@@ -140,6 +142,7 @@ impl Cluster {
             topology: Mutex::default(),
             refreshing: tokio::sync::Mutex::default(),
             lookups: Lookups::default(),
+            found_successor: Notify::new(),
         }
     }
 
@@ -293,8 +296,16 @@ impl Cluster {
         address: &HostAndPort,
         mut answer: Pin<&mut impl Future<Output = Result<T, NodeFault>>>,
     ) -> Result<T, NodeFault> {
+        let mut is_searching = false;
         loop {
-            if let Ok(answer) = timeout(SEARCH_DELAY, answer.as_mut()).await {
+            let answered = tokio::select! {
+                biased;
+                answered = timeout(SEARCH_DELAY, answer.as_mut()) => answered.ok(),
+                // The next check may come after the request's timeout, which leaves no time for a retry.
+                () = self.found_successor.notified(), if is_searching => None,
+            };
+            is_searching = true;
+            if let Some(answer) = answered {
                 if answer.is_err() {
                     self.refresh_after_fault(address).await;
                 }
@@ -354,6 +365,7 @@ impl Cluster {
                 && !map.has_primary(&silent)
             {
                 self.apply_slots(map);
+                self.found_successor.notify_waiters();
                 if let Some((_, successor)) = self.known_server(slot) {
                     // The first connection starts the new primary's epoch, and with it the wait
                     // until its votes count.

@@ -4,7 +4,6 @@
 //! idle client does not dial.
 
 use std::future::pending;
-use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -12,6 +11,7 @@ use tokio::time::sleep;
 
 use super::Shared;
 use crate::node::CONNECT_TIMEOUT;
+use crate::node::redis::connection::addresses::Detour;
 use crate::node::redis::connection::dial::DIAL_AGAIN;
 use crate::node::redis::connection::open::Connection;
 
@@ -21,16 +21,18 @@ use crate::node::redis::connection::open::Connection;
 pub(super) async fn end_detour(
     shared: &Weak<Shared>,
     old: &Weak<Connection>,
-    mut passed: Vec<SocketAddr>,
+    Detour { mut passed, silent }: Detour,
 ) -> Option<Arc<Connection>> {
     let mut backoff = DIAL_AGAIN;
     while !passed.is_empty() {
         let replies = old.upgrade()?.wire.replies();
+        let is_used = || {
+            let has_replied = old.upgrade()?.wire.replies() != replies;
+            Some(has_replied || shared.upgrade()?.dialler.watch.has_holder())
+        };
         let until_used = async |pause: Duration| {
             sleep(pause).await;
-            while old.upgrade()?.wire.replies() == replies
-                && !shared.upgrade()?.dialler.watch.has_holder()
-            {
+            while !is_used()? {
                 sleep(DIAL_AGAIN).await;
             }
             Some(())
@@ -54,7 +56,13 @@ pub(super) async fn end_detour(
                 return shared.upgrade()?.switch(&old, new).then_some(old);
             }
             Err(_) => {
-                until_used(backoff).await?;
+                sleep(backoff).await;
+                if silent.is_some() && !is_used()? {
+                    // No dial waits there any more, so the next call must choose its address anew.
+                    shared.upgrade()?.replace(&old.upgrade()?, None);
+                    return None;
+                }
+                until_used(Duration::ZERO).await?;
                 backoff = CONNECT_TIMEOUT.min(backoff * 2);
             }
         }

@@ -155,7 +155,7 @@ impl Shared {
             shared: Arc::downgrade(self),
             connection: Arc::downgrade(&connection),
         };
-        let upgrade = upgrade_when_needed(self, &connection, dialled.passed);
+        let upgrade = upgrade_when_needed(self, &connection, dialled.detour);
         let follow = follow_sentinels(self, &connection);
         cold::spawn(async move {
             // An error means that the connection's driver was dropped, as it is with its runtime.

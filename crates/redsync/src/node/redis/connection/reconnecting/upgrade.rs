@@ -4,7 +4,6 @@
 //! second one, and switches if that is better. Otherwise it closes the second one, and doubles the
 //! pause. No request waits for any of this.
 
-use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,6 +15,7 @@ use super::detour::end_detour;
 use crate::clock::node::TimerInstant;
 use crate::node::CONNECT_TIMEOUT;
 use crate::node::redis::config::lookups::Lookups;
+use crate::node::redis::connection::addresses::Detour;
 use crate::node::redis::connection::dial::{Dialled, PROBE_KEY};
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::info::field;
@@ -24,12 +24,11 @@ use crate::node::redis::dialect::scripts;
 use crate::node::redis::wire::{Command, Value};
 use crate::runtime::cold::Cold;
 
-/// Ends after an upgrade, or with `None` when `connection` is gone. Its dial has `passed` these
-/// addresses. A healthy connection needs no timer.
+/// Ends after an upgrade, or with `None` when `connection` is gone. A healthy connection needs no timer.
 pub(super) fn upgrade_when_needed(
     shared: &Arc<Shared>,
     connection: &Arc<Connection>,
-    passed: Vec<SocketAddr>,
+    detour: Detour,
 ) -> Cold<'static, Option<()>> {
     let has_flaws = connection.capabilities.flaws > 0;
     let timeouts = connection.missed_replies.subscribe();
@@ -40,7 +39,7 @@ pub(super) fn upgrade_when_needed(
         // Each search has its own pauses, because a proxy's flaws may have lasted for months.
         let _old = tokio::select! {
             biased;
-            old = end_detour(&shared, &connection, passed) => old?,
+            old = end_detour(&shared, &connection, detour) => old?,
             old = search(&shared, &connection, Goal::FewerFlaws), if has_flaws => old?,
             old = search_after(timeouts, &shared, &connection, Goal::Faster) => old?,
             old = search_after(missed_trips, &shared, &connection, Goal::TwoTrips) => old?,
