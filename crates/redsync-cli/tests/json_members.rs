@@ -91,6 +91,7 @@ fn print_jobs(page: &mut Page) {
     machine.lock("--expiry 10m dump");
 
     page.check("status", &result(&machine, "status dump"));
+    page.check("jobs", &result(&machine, "jobs --pause sync --for 1h"));
     page.check("jobs", &result(&machine, "jobs"));
     page.check("jobs", &result(&machine, "jobs --forget sync"));
 }

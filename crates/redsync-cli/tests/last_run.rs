@@ -143,26 +143,37 @@ fn a_recorded_copy_opens() {
 }
 
 #[test]
-fn removing_the_record_makes_the_job_due_after_a_restart_with_data() {
-    let server = RedisServer::builder().persistent().start();
-    let machine = Machine::with_nodes([&server]);
-    pay(&machine, CADENCES[0]);
-    // The run was a minute ago, by the copy.
-    let mut copy = fs::read(machine.path(COPY)).unwrap();
-    let fields = copy.len() - 24;
-    for field in copy[fields..].as_chunks_mut::<8>().0 {
-        *field = (u64::from_le_bytes(*field) - 60_000).to_le_bytes();
+fn a_record_that_is_deleted_by_hand_counts_as_lost_until_a_retry() {
+    for cadence in CADENCES {
+        let server = RedisServer::start();
+        let [machine, operator] = [(); 2].map(|()| Machine::with_nodes([&server]));
+        pay(&machine, cadence);
+
+        let mut records = server.keys().into_iter();
+        server.command(&[
+            "DEL",
+            &records.find(|key| key.starts_with("job:done:")).unwrap(),
+        ]);
+
+        once(&machine, cadence, &["--at-most-once"]).stderr_has("redsync jobs --retry job");
+        operator.redsync(["jobs", "--retry", "job"]).exits(0);
+        once(&machine, cadence, &["--at-most-once"]).stdout_is("ran\n");
     }
-    fs::write(machine.path(COPY), copy).unwrap();
-    server.restart();
+}
 
-    let record = server
-        .keys()
-        .into_iter()
-        .find(|key| key.starts_with("job:done:"));
-    server.command(&["DEL", &record.unwrap()]);
+#[test]
+fn two_databases_behind_one_socket_have_a_copy_each() {
+    let server = RedisServer::builder().unix_socket_only().start();
+    let machine = Machine::new();
+    let pay_in = |database: u8| {
+        let url = format!("{}?db={database}", server.unix_url());
+        once(&machine, CADENCES[0], &["--at-most-once", "--node", &url])
+    };
 
-    once(&machine, CADENCES[0], &["--at-most-once"]).stdout_is("ran\n");
+    pay_in(1).stdout_is("ran\n");
+    pay_in(2).stdout_is("ran\n");
+    server.command(&["FLUSHALL"]);
+    pay_in(1).stderr_has("remembers");
 }
 
 #[test]
@@ -175,4 +186,18 @@ fn a_run_by_hand_hides_no_flush_from_a_scheduled_job() {
     machine.redsync(["run", "job", "true"]).exits(0);
 
     once(&machine, CADENCES[1], &["--at-most-once"]).stderr_has("remembers");
+}
+
+#[test]
+fn a_witness_copies_a_run_that_has_ended_although_a_replica_hangs() {
+    let server = RedisServer::start();
+    let replica = RedisServer::builder().replica_of(&server).start();
+    let [maker, witness] = [(); 2].map(|()| Machine::with_nodes([&server]));
+    pay(&maker, CADENCES[0]);
+    replica.pause();
+
+    once(&witness, CADENCES[0], &["--at-most-once"]).stdout_is("");
+    server.command(&["FLUSHALL"]);
+
+    once(&witness, CADENCES[0], &["--at-most-once"]).stderr_has("remembers");
 }

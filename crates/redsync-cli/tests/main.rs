@@ -27,6 +27,7 @@ mod nesting;
 mod nodes_file;
 mod once;
 mod options_page;
+mod orders;
 mod prefix;
 mod refused_jobs;
 mod refused_places;

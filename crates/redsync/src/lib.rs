@@ -175,7 +175,7 @@ pub use self::options::LockOptions;
 pub use self::primitives::election::{Election, Leadership};
 pub use self::primitives::guards::{Guards, LostSignals};
 pub use self::primitives::lock_all::LockAll;
-pub use self::primitives::once::{Guess, JobCall, Once, Turn};
+pub use self::primitives::once::{Guess, JobCall, JobMemory, Once, OrderRefusal, Ordered, Turn};
 pub use self::primitives::reentrant::ReentrantMutex;
 pub use self::primitives::semaphore::{Permit, Semaphore};
 pub use self::protocol::{Fence, InvalidOption, LockName, Token};

@@ -59,7 +59,9 @@ mod go {
 
 mod jobs {
     mod full_server;
+    mod histories;
     mod once;
+    mod orders;
     mod schedules;
     mod unstarted;
 }

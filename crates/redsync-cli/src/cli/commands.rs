@@ -48,7 +48,8 @@ pub(crate) enum Command {
     /// already run for that time, redsync prints who ran it, unless you pass --quiet.
     ///
     /// The nodes keep a record of the last run, which `redsync jobs` shows. FLUSHDB
-    /// deletes that record without warning. To retry a failed run, repeat the `once` command. To
+    /// deletes that record without warning. To retry a failed run, repeat the `once` command,
+    /// after `redsync jobs --retry` if it has --at-most-once. To
     /// repeat a run that is already on record, use `redsync run NAME -- COMMAND`.
     #[command(
         override_usage = "redsync once [OPTIONS] --schedule CRON NAME [--] COMMAND [ARGS]...\n       \
@@ -57,7 +58,7 @@ pub(crate) enum Command {
         mut_arg("wait", describe_once_wait)
     )]
     Once(OnceArgs),
-    /// List scheduled jobs as ok, running, failed or overdue
+    /// List scheduled jobs, or retry, skip or pause one
     ///
     /// A job is failed if an attempt failed or crashed, and none has succeeded since. It is overdue
     /// if it has not started within --grace of its scheduled time. Failed and overdue jobs are
@@ -66,6 +67,8 @@ pub(crate) enum Command {
     /// The list includes jobs from `once --schedule` and from the library, but not from `once
     /// --every`. A job disappears if the nodes lose their data, or 30 days after it was next due. A
     /// monitor should therefore name the jobs that it expects.
+    ///
+    /// A retry, a skip and a pause hold on all machines. All but a skip also work with --every.
     Jobs(JobsArgs),
     /// Print the next times at which a cron schedule is due
     ///

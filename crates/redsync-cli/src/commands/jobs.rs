@@ -8,6 +8,7 @@ use redsync::inspect::{Job, JobState, Search};
 use serde_json::{Value, json};
 
 use super::ls::report_omissions;
+use super::orders::{Wish, order};
 use crate::cli::JobsArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report, print};
@@ -21,6 +22,9 @@ pub(crate) async fn jobs(
 ) -> Result<Exit, Failure> {
     if let Some(name) = &args.forget {
         return forget(client, name, report).await;
+    }
+    if let Some((wish, name)) = Wish::of(args) {
+        return order(client, wish, name, report).await;
     }
 
     let Matches {
@@ -72,7 +76,12 @@ pub(crate) async fn jobs(
     }
 
     // A job that has vanished is trouble too: the nodes may have lost their data.
-    let is_healthy = |job: &Job| matches!(job.state(args.grace), JobState::Ok | JobState::Running);
+    let is_healthy = |job: &Job| {
+        matches!(
+            job.state(args.grace),
+            JobState::Ok | JobState::Running | JobState::Paused
+        )
+    };
     let are_all_healthy =
         unmatched.is_empty() && omissions.is_empty() && found.iter().all(is_healthy);
     Ok(if args.check && !are_all_healthy {

@@ -14,6 +14,7 @@ pub(crate) mod lease;
 pub(crate) mod ls;
 pub(crate) mod man;
 pub(crate) mod once;
+mod orders;
 pub(crate) mod run;
 pub(crate) mod schedule;
 pub(crate) mod status;

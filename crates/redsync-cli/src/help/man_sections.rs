@@ -23,7 +23,7 @@ pub(crate) const FILES: Table = &[
     ),
     (
         "$XDG_STATE_HOME/redsync/last-runs",
-        "Hashes of jobs, and when each last ran. `once` uses them if the nodes have lost a run record.",
+        "Hashes of jobs, with the last run and any pause of each. `once` uses them if the nodes have lost their data.",
     ),
     (
         "$XDG_STATE_HOME/redsync/risks/",

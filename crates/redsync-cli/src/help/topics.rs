@@ -387,7 +387,10 @@ const JOBS: Topic = Topic {
     reads: &[NODE_VARIABLES],
     sets: &[],
     exit_codes: &[
-        ("0", "Success. With --check, every job is ok or running."),
+        (
+            "0",
+            "Success. With --check, every job is ok, running or paused.",
+        ),
         (
             "1",
             "With --check, a job is failed, overdue or missing. Otherwise an error.",

@@ -8,14 +8,14 @@ use redsync_proto::words::clean;
 use serde_json::{Value, json};
 
 use crate::report::millis;
-use crate::show::time::{now_in_millis, relative, roughly};
+use crate::show::time::{moment, now_in_millis, relative, roughly};
 use crate::text::names;
 
 /// Returns a sort key that puts jobs in trouble first.
 pub(crate) const fn urgency(state: JobState) -> u8 {
     match state {
         JobState::Ok => 3,
-        JobState::Running => 2,
+        JobState::Running | JobState::Paused => 2,
         JobState::Overdue => 1,
         _ => 0,
     }
@@ -46,9 +46,8 @@ pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
     let mut lines = vec![line(&HEADINGS, &widths)];
     for (job, row) in jobs.iter().zip(&rows) {
         lines.push(line(row, &widths));
-        if let Some(running) = running_to_text(job) {
-            lines.push(format!("  {running}"));
-        }
+        let details = pause_to_text(job).into_iter().chain(running_to_text(job));
+        lines.extend(details.map(|detail| format!("  {detail}")));
         for (heading, cell) in HEADINGS.iter().zip(row).skip(widths.len()) {
             if cell != NOTHING {
                 lines.push(format!("  {}: {cell}", heading.to_lowercase()));
@@ -72,6 +71,9 @@ pub(crate) fn status_lines(job: &Job) -> String {
         ));
     }
 
+    if let Some(pause) = pause_to_text(job) {
+        text.push_str(&format!("\n  it is {pause}"));
+    }
     if let Some(failure) = &job.last_failure {
         text.push_str(&format!(
             "\n  it last failed in a run that started {}",
@@ -84,6 +86,7 @@ pub(crate) fn status_lines(job: &Job) -> String {
 pub(crate) fn to_json(job: &Job, grace: Duration) -> Value {
     let running =
         |holder: &Holder| json!({ "owner": holder.owner(), "for_ms": job.running_for.map(millis) });
+    let paused = |until: Duration| json!({ "by": job.paused_by, "until": until.as_secs() });
     json!({
         "name": job.name.as_str(),
         "state": state_name(job.state(grace)),
@@ -91,25 +94,41 @@ pub(crate) fn to_json(job: &Job, grace: Duration) -> Value {
         "next": job.next.as_secs(),
         "due": job.due.as_secs(),
         "running": job.running.as_ref().map(running),
+        "paused": job.paused_until.map(paused),
         "last_success": job.last_success.as_ref().map(attempt_to_json),
         "last_failure": job.last_failure.as_ref().map(attempt_to_json),
     })
 }
 
-/// Returns the same gauge that the library's loop records.
+/// Returns the same gauge that the library's loop records, and one for each pause.
 pub(crate) fn to_prometheus(jobs: &[Job], prefix: &str) -> String {
     const GAUGE: &str = "redsync_job_due_timestamp_seconds";
+    const PAUSE: &str = "redsync_job_paused_until_timestamp_seconds";
 
     let mut text =
         format!("# HELP {GAUGE} The first scheduled time of a job since its last success.\n");
     text.push_str(&format!("# TYPE {GAUGE} gauge\n"));
 
+    let mut pauses = String::new();
     for job in jobs {
         let mut labels = format!("name={}", label_value(job.name.as_str()));
         if !prefix.is_empty() {
             labels.push_str(&format!(",prefix={}", label_value(prefix)));
         }
         text.push_str(&format!("{GAUGE}{{{labels}}} {}\n", job.due.as_secs()));
+
+        if let Some(until) = job.paused_until {
+            let by = label_value(job.paused_by.as_deref().unwrap_or_default());
+            pauses.push_str(&format!(
+                "{PAUSE}{{{labels},by={by}}} {}\n",
+                until.as_secs()
+            ));
+        }
+    }
+
+    if !pauses.is_empty() {
+        text.push_str(&format!("# HELP {PAUSE} The end of a job's pause.\n"));
+        text.push_str(&format!("# TYPE {PAUSE} gauge\n{pauses}"));
     }
     text
 }
@@ -144,6 +163,18 @@ fn line(cells: &[impl AsRef<str>], widths: &[usize]) -> String {
         line.push_str(&format!("{:width$}  ", cell.as_ref()));
     }
     line.trim_end().to_owned()
+}
+
+/// Describes the pause: `paused by web-1:20 until 2027-03-13T12:00:00Z`.
+fn pause_to_text(job: &Job) -> Option<String> {
+    let by = clean(
+        job.paused_by.as_deref().unwrap_or("an operator"),
+        usize::MAX,
+    );
+    Some(format!(
+        "paused by {by} until {}",
+        moment(job.paused_until?)
+    ))
 }
 
 /// Describes the current run: `running for 3 h 2 min on web-1:20`.
@@ -202,6 +233,7 @@ const fn state_name(state: JobState) -> &'static str {
     match state {
         JobState::Ok => "ok",
         JobState::Running => "running",
+        JobState::Paused => "paused",
         JobState::Overdue => "overdue",
         _ => "failed",
     }

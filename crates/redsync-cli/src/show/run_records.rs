@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redsync::inspect::{Holder, Inspection, ListedLock, Search, TimeLeft, is_job_note};
 use redsync_proto::words::in_words;
-use redsync_proto::{LockName, Period, ScheduledTime};
+use redsync_proto::{LockName, Order, Period, ScheduledTime};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -129,14 +129,19 @@ pub(crate) struct RunRecord<'a> {
 impl<'a> RunRecord<'a> {
     /// Returns `None` for a real lock, even if its name has the form of a record's.
     pub(crate) fn parse(lock: &'a ListedLock) -> Option<Self> {
+        let order = Order::job_of(&lock.name);
         let (job, period, marks_run) = match Period::job_of(&lock.name) {
             Some((job, period, marks_run)) => (job, Some(period), marks_run),
-            None => (ScheduledTime::job_of(&lock.name)?, None, true),
+            None => (
+                ScheduledTime::job_of(&lock.name).or(order)?,
+                None,
+                order.is_none(),
+            ),
         };
 
         let holder = lock.holders.iter().max_by_key(|holder| time_left(holder))?;
         let is_lock = lock.fence.is_some() || lock.waiting > 0 || holder.renews() == Some(true);
-        let is_note = is_job_note(&lock.name);
+        let is_note = is_job_note(&lock.name) || order.is_some();
         (!is_lock).then_some(Self {
             name: lock.name.as_str(),
             job,

@@ -50,6 +50,11 @@ pub(crate) fn roughly(duration: Duration) -> String {
     }
 }
 
+/// As [`utc`], for a time since 1970.
+pub(crate) fn moment(time: Duration) -> String {
+    utc(time.as_secs().saturating_mul(1_000))
+}
+
 /// Formats a time as RFC 3339, to the second, in UTC.
 pub(crate) fn utc(millis: u64) -> String {
     // It stops at the end of the year 9999. The times in tokens end in the year 5188.

@@ -1,232 +1,109 @@
-//! Keeps a copy of a job's run record on this machine, for the case that the nodes lose theirs (protocol §12).
-//!
-//! The copy counts only if the nodes have lost data since they last showed the record. So an operator who
-//! removes the record still makes the job due.
+//! Stores this machine's copy of a job in a file, for the case that the nodes lose their data (protocol §12).
+//! The library decides what the copy has, and when it counts.
 
-use std::cell::Cell;
 use std::time::Duration;
 
-use redsync::inspect::{JobAttempt, JobOutcome, LastRun, NodeReport, has_room_for_notes};
-use redsync::{LockName, Once};
-use redsync_proto::{Period, ScheduledTime};
+use redsync::JobMemory;
+use redsync_proto::{CopiedRun, MachineCopy};
 
-use crate::cli::OnceArgs;
-use crate::show::time::now_in_millis;
 use crate::store::local_store::LocalStore;
 use crate::store::nodes::Client;
 use crate::store::table::Table;
 
-/// This user's copy for one job.
-pub(crate) struct LastRunCopy<'a> {
-    client: &'a Client,
-    args: &'a OnceArgs,
-    job: &'a Once,
+/// This user's copy of one job. The run is one entry of the table, and the order another.
+#[derive(Debug)]
+pub(crate) struct CopyFile {
     table: Table<24>,
-    key: String,
-    /// When this call arrived.
-    arrival: Duration,
-    /// True once a majority has shown whether it has lost the record.
-    is_settled: Cell<bool>,
+    keys: [String; 2],
+    /// The key under which 0.3.0 stores the run. `None` for a socket, where it lacks the database.
+    former_key: Option<String>,
 }
 
-/// What is stored: three little-endian counts of milliseconds since 1970.
-#[derive(Clone, Copy)]
-struct Run {
-    /// The scheduled time, or with a period the start of the run.
-    began: Duration,
-    /// When the nodes were last known to have the record.
-    seen: Duration,
-    /// The latest call, which decides whether a job with a period is called often.
-    called: Duration,
-}
+impl CopyFile {
+    /// Returns `None` if the records are on this machine anyway, or if there is no place for the copy. A job with
+    /// a schedule has no `period`.
+    pub(crate) fn open(client: &Client, job: &str, period: Option<Duration>) -> Option<Self> {
+        let (prefix, seconds) = (&client.prefix, period.unwrap_or_default().as_secs());
+        let key = |servers: &str| format!("{servers}\n{prefix}\n{job}\n{seconds}");
+        let addresses = client.addresses().join(",");
 
-/// What the notes for `redsync jobs` say of a run.
-#[derive(Clone, Copy)]
-enum Notes {
-    /// They have its outcome. That is stored after its record, which the nodes therefore had.
-    Outcome,
-    /// The nodes do not know the job.
-    Missing,
-    Unknown,
-}
-
-impl<'a> LastRunCopy<'a> {
-    /// Returns `None` if the records are on this machine anyway, or if there is no place for the copy.
-    pub(crate) fn open(client: &'a Client, args: &'a OnceArgs, job: &'a Once) -> Option<Self> {
         Some(Self {
-            client,
-            args,
-            job,
-            table: table(client)?,
-            key: key(client, &args.run.name, args.every),
-            arrival: now(),
-            is_settled: Cell::new(false),
+            table: (!client.is_local()).then(table)??,
+            keys: ["run", "order"].map(|part| key(&format!("{part} {}", client.databases()))),
+            former_key: (!addresses.contains(":///")).then(|| key(&addresses)),
         })
     }
 
-    /// Records the run of this call.
-    pub(crate) fn record_own(&self) {
-        self.record(self.job.time_of_call().unwrap_or(self.arrival));
+    /// Forgets the last run, whose record an operator has removed. The order that says so may not be stored, or get lost.
+    pub(crate) fn forget_run(&self) {
+        let mut copy = MachineCopy::from_bytes(self.load());
+        copy.run = None;
+        self.store(copy.to_bytes());
     }
 
-    /// Records the run that the nodes have just shown.
-    pub(crate) fn record_seen(&self, last: &LastRun) {
-        let ago = |period: Period| {
-            period
-                .wait(Duration::ZERO, true)
-                .saturating_sub(last.due_in)
-        };
-        let by_period = now().saturating_sub(self.period().map(ago).unwrap_or_default());
-        // A call with another schedule may have recorded a later time.
-        let latest = |time: Duration| self.read().map_or(time, |run| time.max(run.began));
-        self.record(self.job.time_of_call().map_or(by_period, latest));
-    }
-
-    /// Returns how long until the job is due, if this call must skip it although the nodes have no record. It
-    /// sends requests only if the job is not due by the copy.
-    pub(crate) async fn forgotten_run(&self, has_lock: bool) -> Option<Duration> {
-        if self.args.unknown == Some(true) {
-            return None;
-        }
-        let run = self.read()?;
-        let due_in = self.due_in(run)?;
-        if self.is_settled.get() || !self.have_nodes_lost(run, has_lock).await {
-            return None;
-        }
-
-        let called = self.arrival;
-        self.write(Run { called, ..run });
-        Some(due_in)
-    }
-
-    /// Applies the nodes' rule to `run`. Returns `None` if the job is due.
-    fn due_in(&self, run: Run) -> Option<Duration> {
-        let Some(period) = self.period() else {
-            let is_done = self.job.time_of_call()? <= run.began;
-            return self.job.time_until_next().filter(|_| is_done);
-        };
-
-        let is_called = run.called.saturating_sub(run.began) >= period.third()
-            && self.arrival.saturating_sub(run.called) < period.silence();
-        let ago = self.arrival.checked_sub(run.began)?;
-        (!period.wait(ago, is_called).is_zero()).then(|| period.wait(ago, true))
-    }
-
-    /// Returns true if the nodes have lost the record of `run`, and false if somebody has removed it.
-    async fn have_nodes_lost(&self, run: Run, has_lock: bool) -> bool {
-        let Ok(inspection) = self.client.redsync.inspect(&self.args.run.name).await else {
-            return false;
-        };
-        let answered = || inspection.nodes().iter().filter(|node| node.answer.is_ok());
-        self.is_settled
-            .set(answered().count() >= self.client.majority());
-
-        let notes = self.notes_on(run).await;
-        // The run has raised the lock's fence counter to its time. This call's own lock does so too.
-        let has_counter = !self.args.run.acquire.no_fence && !has_lock;
-        let unseen = now().saturating_sub(run.seen + UPTIME_ROUNDING);
-        let has_lost = |node: &NodeReport| {
-            let counter = node
-                .fence
-                .map(|fence| Duration::from_micros(fence.as_u64()));
-            match notes {
-                Notes::Outcome => false,
-                Notes::Missing => true,
-                Notes::Unknown if has_counter && self.args.every.is_some() => {
-                    counter.is_none_or(|counter| counter + ScheduledTime::TOLERANCE < run.began)
-                }
-                Notes::Unknown => node.is_younger_than(unseen) || has_counter && counter.is_none(),
-            }
-        };
-
-        // Tests empty their server, and expect the job to run again.
-        let counted = answered().filter(|node| self.args.at_most_once || !node.is_spared());
-        counted.filter(|node| has_lost(node)).count() > self.client.tolerated()
-    }
-
-    async fn notes_on(&self, run: Run) -> Notes {
-        let name = &self.args.run.name;
-        let has_room = |job: LockName| has_room_for_notes(&job, &self.client.prefix);
-        if self.args.every.is_some() || !LockName::new(name).is_ok_and(has_room) {
-            return Notes::Unknown;
-        }
-        let job = match self.client.redsync.job(name).await {
-            Ok(Some(job)) => job,
-            Ok(None) if matches!(self.job.has_trace().await, Ok(false)) => return Notes::Missing,
-            _ => return Notes::Unknown,
-        };
-
-        let follows_record = |attempt: &JobAttempt| match attempt.outcome {
-            JobOutcome::Succeeded => true,
-            JobOutcome::Failed => self.args.at_most_once,
-            _ => false,
-        };
-        let mut attempts = job.last_success.iter().chain(&job.last_failure);
-        if attempts.any(|attempt| attempt.scheduled == run.began && follows_record(attempt)) {
-            Notes::Outcome
-        } else {
-            Notes::Unknown
-        }
-    }
-
-    fn period(&self) -> Option<Period> {
-        Period::new(self.args.every?).ok()
-    }
-
-    fn record(&self, began: Duration) {
-        self.write(Run {
-            began,
-            seen: now(),
-            called: self.arrival,
-        });
-    }
-
-    fn read(&self) -> Option<Run> {
-        let bytes = self.table.get(&self.key)?;
-        let time = |index: usize| {
-            let field = bytes.as_chunks().0[index];
-            Duration::from_millis(u64::from_le_bytes(field))
-        };
-        Some(Run {
+    /// Reads 0.3.0's entry: three little-endian counts of milliseconds, of which the second no longer matters.
+    fn former_run(&self) -> Option<CopiedRun> {
+        let bytes = self.table.get(self.former_key.as_ref()?)?;
+        let time =
+            |index: usize| Duration::from_millis(u64::from_le_bytes(bytes.as_chunks().0[index]));
+        Some(CopiedRun {
             began: time(0),
-            seen: time(1),
             called: time(2),
+            retried: 0,
+            id: 0,
         })
     }
 
-    fn write(&self, run: Run) {
+    fn set_former_run(&self, run: Option<CopiedRun>) {
+        let Some(key) = &self.former_key else { return };
+        let times = run.map(|run| [run.began, run.called, run.called]);
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let fields = [run.began, run.seen, run.called].map(|time| millis(time).to_le_bytes());
-        let mut bytes = [0; 24];
-        bytes.copy_from_slice(fields.as_flattened());
-        self.table.set(&self.key, bytes);
+        let fields = times
+            .unwrap_or_default()
+            .map(|time| millis(time).to_le_bytes());
+        self.table.set(
+            key,
+            std::array::from_fn(|index| fields.as_flattened()[index]),
+        );
     }
 }
 
-/// Forgets the last run of `job`, whose record an operator has removed. A job with a schedule has no `period`.
-pub(crate) fn forget(client: &Client, job: &str, period: Option<Duration>) {
-    if let Some(table) = table(client) {
-        // A run in 1970.
-        table.set(&key(client, job, period), [0; 24]);
+impl JobMemory for CopyFile {
+    fn load(&self) -> [u8; 48] {
+        let [run, order] = self.keys.each_ref().map(|key| self.table.get(key));
+        let entries = [run.unwrap_or_default(), order.unwrap_or_default()];
+        let mut copy =
+            MachineCopy::from_bytes(std::array::from_fn(|index| entries.as_flattened()[index]));
+        // 0.3.0 may have made a later run on this machine.
+        let (began, retried) = copy
+            .run
+            .map(|run| (run.began, run.retried))
+            .unwrap_or_default();
+        if let Some(former) = self
+            .former_run()
+            .filter(|run| run.began.as_secs() > began.as_secs())
+        {
+            copy.run = Some(CopiedRun { retried, ..former });
+        }
+        copy.to_bytes()
+    }
+
+    fn store(&self, bytes: [u8; 48]) {
+        let (run, order) = (bytes.as_chunks().0[0], bytes.as_chunks().0[1]);
+        self.table.set(&self.keys[0], run);
+        self.set_former_run(MachineCopy::from_bytes(bytes).run);
+        // Most jobs never get an order, and need no room for one.
+        if self.table.get(&self.keys[1]).unwrap_or_default() != order {
+            self.table.set(&self.keys[1], order);
+        }
     }
 }
 
-fn table(client: &Client) -> Option<Table<24>> {
-    if client.is_local() {
-        return None;
-    }
-    Table::open(LocalStore::user_directory()?.join("last-runs"))
+/// Returns true if this user has a place for copies.
+pub(crate) fn has_place() -> bool {
+    table().is_some() && Table::<24>::has_room()
 }
 
-fn key(client: &Client, job: &str, period: Option<Duration>) -> String {
-    let (addresses, prefix) = (client.addresses().join(","), &client.prefix);
-    let seconds = period.unwrap_or_default().as_secs();
-    format!("{addresses}\n{prefix}\n{job}\n{seconds}")
+fn table() -> Option<Table<24>> {
+    Table::open(LocalStore::directory_for_copies()?.join("last-runs"))
 }
-
-fn now() -> Duration {
-    Duration::from_millis(now_in_millis())
-}
-
-/// A server's uptime is in whole seconds, and the client takes one more off.
-const UPTIME_ROUNDING: Duration = Duration::from_secs(2);

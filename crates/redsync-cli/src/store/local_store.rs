@@ -51,8 +51,11 @@ impl LocalStore {
     /// Opens the store of this user, and creates its directory.
     pub(crate) fn for_this_user(report: &Report) -> Result<Self, Failure> {
         let me = Uid::effective();
-        let directory = state_home(me, report)?.join("redsync");
+        Self::in_state_home(&state_home(me, report)?, me)
+    }
 
+    fn in_state_home(state: &Path, me: Uid) -> Result<Self, Failure> {
+        let directory = state.join("redsync");
         let created = DirBuilder::new()
             .recursive(true)
             .mode(0o700)
@@ -97,6 +100,19 @@ impl LocalStore {
             let created = Self::for_this_user(&Report::new(false, true)).ok()?;
             Some(created.directory().to_owned())
         })
+    }
+
+    /// As [`user_directory`](Self::user_directory), also for a service that gets no HOME.
+    pub(crate) fn directory_for_copies() -> Option<PathBuf> {
+        if absolute("XDG_STATE_HOME")
+            .or_else(|| absolute("HOME"))
+            .is_some()
+        {
+            return Self::user_directory();
+        }
+        let me = Uid::effective();
+        let store = Self::in_state_home(&StateHome::of_user(me)?.state, me).ok()?;
+        Some(store.directory().to_owned())
     }
 
     /// Returns the file that says when servers were promoted.
@@ -209,11 +225,6 @@ fn cannot_use(message: impl Into<Message>) -> Failure {
 /// directories there would lock out that user's own programs. redsync then uses the home from the
 /// user database.
 fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
-    let absolute = |name| {
-        env::var_os(name)
-            .map(PathBuf::from)
-            .filter(|path: &PathBuf| path.is_absolute())
-    };
     let (variable, candidate) = match (absolute("XDG_STATE_HOME"), absolute("HOME")) {
         (Some(state), _) => ("XDG_STATE_HOME", StateHome { home: None, state }),
         (None, Some(home)) => ("HOME", StateHome::in_home(home)),
@@ -230,11 +241,7 @@ fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
         return Ok(candidate.state);
     };
 
-    let own = User::from_uid(me)
-        .ok()
-        .flatten()
-        .map(|user| StateHome::in_home(user.dir));
-    match own.filter(|own| own.state != candidate.state && own.check_usable(me).is_ok()) {
+    match StateHome::of_user(me).filter(|own| own.state != candidate.state) {
         Some(own) => {
             let state = own.state.display();
             report.note(
@@ -245,6 +252,11 @@ fn state_home(me: Uid, report: &Report) -> Result<PathBuf, Failure> {
         }
         None => Err(cannot_use(format!("{variable} cannot be used: {reason}")).with_fix(INSTEAD)),
     }
+}
+
+fn absolute(variable: &str) -> Option<PathBuf> {
+    let path = env::var_os(variable).map(PathBuf::from);
+    path.filter(|path| path.is_absolute())
 }
 
 /// A directory for state, and the home that contains it.
@@ -259,6 +271,12 @@ impl StateHome {
             state: home.join(".local/state"),
             home: Some(home),
         }
+    }
+
+    /// Returns the one in the home that the user database has for `me`, if that is usable.
+    fn of_user(me: Uid) -> Option<Self> {
+        let own = Self::in_home(User::from_uid(me).ok()??.dir);
+        own.check_usable(me).is_ok().then_some(own)
     }
 
     /// Fails if `me` should not create anything there.

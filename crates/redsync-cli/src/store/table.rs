@@ -6,9 +6,11 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use const_fnv1a_hash::fnv1a_hash_str_64;
+use rustix::process::{Resource, getrlimit};
 
 /// A table with linear probing. Each entry is the tag of a key, followed by a value of `N` bytes. The tag has 64
 /// bits, because a collision would refuse or skip an innocent call.
+#[derive(Debug)]
 pub(super) struct Table<const N: usize> {
     file: File,
     path: PathBuf,
@@ -38,10 +40,21 @@ impl<const N: usize> Table<N> {
     pub(super) fn set(&self, key: &str, value: [u8; N]) {
         let tag = fnv1a_hash_str_64(key);
         let (offset, stored) = self.entry(tag);
-        if stored != Some(value) {
+        if stored != Some(value) && Self::may_write_at(offset) {
             let bytes = [&tag.to_le_bytes()[..], &value].concat();
             _ = self.file.write_all_at(&bytes, offset);
         }
+    }
+
+    /// Returns true if this process may write each entry.
+    pub(super) fn has_room() -> bool {
+        Self::may_write_at((ENTRIES + PROBES) * (TAG_BYTES + N) as u64)
+    }
+
+    /// A write beyond `ulimit -f` would kill this process.
+    fn may_write_at(offset: u64) -> bool {
+        let limit = getrlimit(Resource::Fsize).current;
+        limit.is_none_or(|limit| offset + (TAG_BYTES + N) as u64 <= limit)
     }
 
     /// Returns the offset and the value of the entry with `tag`, else a free offset, else one to reuse.

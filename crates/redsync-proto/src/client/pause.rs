@@ -17,6 +17,8 @@ pub struct ServerRun {
     /// How long ago the server started, or the client saw it replace another. `None` if it hides that.
     #[doc(hidden)]
     pub age: Option<Duration>,
+    /// True if the server is on this machine.
+    pub is_local: bool,
     /// True if the server is on this machine, and no living client has met another one at its address.
     #[doc(hidden)]
     pub is_first: bool,

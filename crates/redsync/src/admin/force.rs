@@ -84,6 +84,8 @@ impl Mutex {
     /// If readers hold the lock, this ends the leases of all that [`Inspection::readers`] names: up
     /// to 100. Readers that come later keep the lock.
     ///
+    /// If the lease is the record of a job's last run, this also orders a [retry](crate::Redsync::retry_job).
+    ///
     /// # Errors
     ///
     /// * [`Error::InvalidOption`] if the holder's token cannot be sent: it is not valid UTF-8 or
@@ -109,6 +111,8 @@ impl Mutex {
 
         if !is_readers(holder) {
             self.end_lease(holder, &inspection, next_fence).await?;
+            // The record is gone in any case. A machine that skips the job by its copy names the next step.
+            let _ = Box::pin(self.redsync.retry_removed(&name, holder)).await;
             return Ok(next_fence);
         }
 

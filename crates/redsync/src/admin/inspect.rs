@@ -209,25 +209,6 @@ impl NodeReport {
     pub fn silent_address(&self) -> Option<std::net::SocketAddr> {
         Some(self.run?.silent_address?.0)
     }
-
-    /// Returns true if the server may have started or been promoted within `time`. Only the `redsync` command
-    /// uses this.
-    #[doc(hidden)]
-    pub fn is_younger_than(&self, time: Duration) -> bool {
-        let promoted = self.run.and_then(|run| run.since_promotion);
-        match self.uptime {
-            Uptime::Contested(_) => true,
-            Uptime::AtLeast(uptime) if uptime < time => true,
-            _ => promoted.is_some_and(|since| since < time),
-        }
-    }
-
-    /// Returns true if the server may be one for tests: its restart guard is off, or it is the first at a local
-    /// address. Only the `redsync` command uses this.
-    #[doc(hidden)]
-    pub fn is_spared(&self) -> bool {
-        self.pause_mode == PauseMode::Off || self.run.is_some_and(|run| run.is_first)
-    }
 }
 
 /// Why a node is unfit to hold locks.

@@ -167,6 +167,9 @@ async fn another_caller_s_record_is_neither_used_nor_replaced() {
         former.withdraw().await.unwrap();
         drop(former);
         // It lands once, just before the next holder's own write.
+        // The order has voided that token, so this is the record of a caller that could not write one.
+        let token =
+            redsync::Token::from_text(format!("{:0>32}{}", 7, &token.as_str()[32..])).unwrap();
         let late = Claim::new(name, token, Expiry::new(DAY * 5).unwrap());
         let (direct, has_landed) = (Arc::clone(&node.direct), AtomicBool::new(false));
         let landing = late.clone();

@@ -36,7 +36,6 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("Guards::held_since", "it is hidden, and serves the command"),
     ("Turn::take_log", "it is hidden, and serves the command"),
     ("Once::needs_trace", "it is hidden, and serves the command"),
-    ("Once::has_trace", "it is hidden, and serves the command"),
     ("Once::time_of_call", "it is hidden, and serves the command"),
     (
         "Once::for_this_call",

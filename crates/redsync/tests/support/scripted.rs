@@ -69,6 +69,7 @@ struct State {
     scripts: HashMap<Kind, Script>,
     uptime: Option<Box<dyn Fn() -> Answer<'static, Uptime> + Send>>,
     may_fail_over: bool,
+    is_down: bool,
     list: Option<Vec<Listed>>,
     relay: Option<Relay>,
     requests: Vec<Request>,
@@ -179,6 +180,15 @@ impl Scripted {
         F: Future<Output = Result<Uptime, NodeFault>> + Send + 'static,
     {
         self.state().uptime = Some(Box::new(move || Box::pin(uptime())));
+    }
+
+    /// Refuses all requests and inspections, or answers them again.
+    pub(crate) fn is_down(&self, is_down: bool) {
+        self.state().is_down = is_down;
+        match is_down {
+            true => self.refuses_connection(Kind::ALL),
+            false => self.answers(Kind::ALL),
+        }
     }
 
     /// Counts the uptime from now. The leases stay.
@@ -353,7 +363,10 @@ impl Node for Scripted {
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
-        self.direct.inspect(name)
+        match self.state().is_down {
+            true => Box::pin(ready(Err(NodeFault::unreachable("it is down")))),
+            false => self.direct.inspect(name),
+        }
     }
 
     fn list<'a>(&'a self, search: &'a Search, from: &'a str) -> Answer<'a, Page> {

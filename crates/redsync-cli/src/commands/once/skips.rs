@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use redsync::Once;
-use redsync::inspect::{Holder, LastRun};
-use redsync_proto::words::in_words;
+use redsync::inspect::{Holder, JobState, LastRun, SkipReason};
+use redsync_proto::words::{clean, in_words};
 use serde_json::json;
 
 use crate::cli::OnceArgs;
+use crate::commands::orders::Wish;
 use crate::exit::Exit;
 use crate::report::{Report, millis};
 use crate::show::holder;
-use crate::show::time::{ago, now_in_millis};
-use crate::store::last_run::LastRunCopy;
+use crate::show::time::{ago, moment, now_in_millis};
 use crate::store::nodes::Client;
 use crate::store::risks;
 
@@ -21,81 +21,193 @@ pub(super) struct Skips<'a> {
     pub(super) job: &'a Once,
     pub(super) client: &'a Client,
     pub(super) args: &'a OnceArgs,
-    pub(super) copy: Option<&'a LastRunCopy<'a>>,
     pub(super) report: &'a Report,
 }
 
-impl Skips<'_> {
-    /// Reports that the nodes have told this call to skip the job.
-    pub(super) async fn by_nodes(&self) -> Exit {
-        let Self { job, args, .. } = *self;
-        let name = &args.run.name;
-        let last = job.last_run().await;
-        let is_new = job.needs_trace() && matches!(last, Ok(None));
-        let last = last.ok().flatten();
-        let is_guess =
-            last.is_none() && args.unknown == Some(false) && job.is_done().await.unwrap_or(true);
+/// What is said about a skipped call.
+#[derive(Default)]
+struct Skip {
+    /// Its reason in JSON.
+    kind: &'static str,
+    message: String,
+    /// Who has made the run on record.
+    holder: Option<Holder>,
+    due_in: Option<Duration>,
+    /// True if the job may be due after all, or if `redsync jobs` does not show the reason.
+    is_doubtful: bool,
+}
 
-        let message = match &last {
-            Some(last) if last.has_other_schedule => format!(
-                "{name:?} is skipped, because it ran on {} under another schedule; if these are two jobs, give each its own name",
-                holder::who(&last.holder)
-            ),
-            Some(LastRun { holder, due_in, .. }) => {
-                let when = holder
-                    .since()
-                    .map(|since| format!(" {}", ago(since, now_in_millis())));
-                let who = holder::who(holder);
-                let due_in = in_words(*due_in);
-                format!(
-                    "{name:?} ran on {who}{}; it is due again in {due_in}",
-                    when.unwrap_or_default()
-                )
-            }
-            None if is_guess => format!(
-                "{name:?} is skipped, because you passed --unknown skip and the nodes may have \
-             forgotten that it has run"
-            ),
-            None if is_new => format!(
-                "{name:?} is skipped, because the nodes know no earlier run and this is not its day; it \
-             is due in {}, or now with --unknown run",
-                in_words(job.time_until_next().unwrap_or_default())
-            ),
-            None => format!("{name:?} ran while this call waited; it is due again"),
+impl Skip {
+    fn doubtful(self) -> Self {
+        Self {
+            is_doubtful: true,
+            ..self
+        }
+    }
+}
+
+impl Skips<'_> {
+    /// Says why this call has skipped the job.
+    pub(super) async fn explain(&self) -> Exit {
+        let Self {
+            job, client, args, ..
+        } = *self;
+        let name = &args.run.name;
+        let reason = job.skip_reason().await;
+        let is_new = job.needs_trace() && matches!(reason, Ok(None));
+        let skipped = |kind, why: String| Skip {
+            kind,
+            message: format!("{name:?} is skipped, because {why}"),
+            ..Skip::default()
+        };
+        let remembered = |kind, what: &str| {
+            let resume = Wish::Resume.command(client, name);
+            let why = format!(
+                "this machine remembers that {what}; the nodes have lost that order, so other machines may run the job; to end it, run {resume}"
+            );
+            skipped(kind, why).doubtful()
         };
 
-        if let Some((copy, last)) = self.copy.zip(last.as_ref()) {
-            copy.record_seen(last);
+        let skip = match reason.ok().flatten() {
+            Some(SkipReason::Ran(last)) => self.after_run(last).await,
+            Some(SkipReason::Remembered {
+                due_in,
+                has_read_orders,
+                ..
+            }) => {
+                let or_retry = match has_read_orders {
+                    true => format!(", or after {}", Wish::Retry.command(client, name)),
+                    false => {
+                        "; a retry does not help, because this user may not read the job's orders"
+                            .to_owned()
+                    }
+                };
+                let why = format!(
+                    "this machine remembers its run, which the nodes seem to have lost; it is due again in {}, or now \
+                     with --unknown run{or_retry}",
+                    in_words(due_in)
+                );
+                Skip {
+                    due_in: Some(due_in),
+                    ..skipped("remembered", why).doubtful()
+                }
+            }
+            Some(SkipReason::Paused {
+                until,
+                by,
+                is_remembered,
+                ..
+            }) => {
+                let has_ended = until <= Duration::from_millis(now_in_millis());
+                let (until, by) = (
+                    moment(until),
+                    clean(by.as_deref().unwrap_or("an operator"), usize::MAX),
+                );
+                match (is_remembered, has_ended) {
+                    (_, true) => skipped(
+                        "paused",
+                        format!("its time fell into a pause, which ended at {until}"),
+                    ),
+                    (true, _) => remembered("paused", &format!("it is paused until {until}")),
+                    _ => skipped("paused", format!("{by} has paused it until {until}")),
+                }
+            }
+            Some(SkipReason::CalledOff { is_remembered, .. }) => match is_remembered {
+                true => {
+                    let why = "this machine remembers an order to skip this run, which the nodes have lost";
+                    skipped("called_off", why.to_owned()).doubtful()
+                }
+                false => skipped(
+                    "called_off",
+                    "an operator has called this run off".to_owned(),
+                ),
+            },
+            None if is_new => {
+                let why = format!(
+                    "the nodes know no earlier run and this is not its day; it is due in {}, or now with --unknown run",
+                    in_words(job.time_until_next().unwrap_or_default())
+                );
+                // A new job looks the same as a forgotten one.
+                skipped("not_its_day", why).doubtful()
+            }
+            Some(SkipReason::InDoubt) => {
+                let why =
+                    "you passed --unknown skip and the nodes may have forgotten that it has run";
+                skipped("in_doubt", why.to_owned()).doubtful()
+            }
+            _ => Skip {
+                kind: "ran",
+                message: format!("{name:?} ran while this call waited; it is due again"),
+                ..Skip::default()
+            },
+        };
+        self.say(&skip)
+    }
+
+    /// Explains a skip because of the `last` run.
+    async fn after_run(&self, last: LastRun) -> Skip {
+        let Self { client, args, .. } = *self;
+        let (name, who) = (&args.run.name, holder::who(&last.holder));
+        let when = (last.holder.since()).map(|since| format!(" {}", ago(since, now_in_millis())));
+        let (when, due_in) = (when.unwrap_or_default(), in_words(last.due_in));
+        let retry = Wish::Retry.command(client, name);
+        let next = match last.is_next_called_off {
+            true => "an operator has called off its next run".to_owned(),
+            false => format!("it is due again in {due_in}"),
+        };
+
+        let (kind, message) = if last.has_other_schedule {
+            let why = format!("it ran on {who} under another schedule");
+            let fix = "if these are two jobs, give each its own name";
+            ("ran", format!("{name:?} is skipped, because {why}; {fix}"))
+        } else if self.has_failed().await {
+            let why = "--at-most-once does not repeat it";
+            (
+                "failed",
+                format!(
+                    "{name:?} failed on {who}{when}, and {why}; to retry it, run {retry}, and then call it again"
+                ),
+            )
+        } else {
+            // A job with a period stores no outcome.
+            let may_have_failed = args.at_most_once && args.every.is_some();
+            let advice =
+                may_have_failed.then(|| format!("; if that run has failed, retry it with {retry}"));
+            (
+                "ran",
+                format!(
+                    "{name:?} ran on {who}{when}; {next}{}",
+                    advice.unwrap_or_default()
+                ),
+            )
+        };
+        Skip {
+            kind,
+            message,
+            holder: Some(last.holder),
+            due_in: (!last.is_next_called_off).then_some(last.due_in),
+            // An edited schedule looks the same as two jobs with one name.
+            is_doubtful: last.has_other_schedule,
         }
-        // A guess may be wrong, a new job looks the same as a forgotten one, and an edited schedule
-        // looks the same as two jobs with one name.
-        let is_doubtful =
-            is_guess || is_new || last.as_ref().is_some_and(|last| last.has_other_schedule);
-        let doubt = is_doubtful.then(|| is_guess.to_string());
-        let (holder, due_in) = last.as_ref().map(|it| (&it.holder, it.due_in)).unzip();
-        self.say(&message, holder, due_in, doubt.as_deref())
     }
 
-    /// Skips the job if only this machine remembers its run.
-    pub(super) async fn by_copy(&self, has_lock: bool) -> Option<Exit> {
-        let due_in = self.copy?.forgotten_run(has_lock).await?;
-        let message = format!(
-            "{:?} is skipped, because this machine remembers its run, which the nodes seem to have lost; it is due \
-             again in {}, or now with --unknown run",
-            self.args.run.name,
-            in_words(due_in)
-        );
-        Some(self.say(&message, None, Some(due_in), Some("forgotten")))
+    /// Returns true if the run on record has failed, and somebody reads the message.
+    async fn has_failed(&self) -> bool {
+        if !self.args.at_most_once || self.args.schedule.is_none() || self.report.quiet {
+            return false;
+        }
+        let Ok(Some(job)) = self.client.redsync.job(&self.args.run.name).await else {
+            return false;
+        };
+
+        // A pause would hide the failure.
+        let mut unpaused = job;
+        unpaused.paused_until = None;
+        unpaused.running.is_none() && unpaused.state(Duration::MAX) == JobState::Failed
     }
 
-    /// Prints `message`. With `--quiet`, only a skip with a `doubt` is reported, once for each skipped run.
-    fn say(
-        &self,
-        message: &str,
-        holder: Option<&Holder>,
-        due_in: Option<Duration>,
-        doubt: Option<&str>,
-    ) -> Exit {
+    /// Prints the message. With `--quiet`, only a doubtful skip is reported, once for each skipped run.
+    fn say(&self, skip: &Skip) -> Exit {
         let Self {
             client,
             args,
@@ -103,24 +215,25 @@ impl Skips<'_> {
             ..
         } = *self;
         let name = &args.run.name;
-        let mut facts = json!({ "name": name, "due_in_ms": due_in.map(millis) });
-        holder::add_json_fields(&mut facts, holder);
+        let mut facts =
+            json!({ "name": name, "reason": skip.kind, "due_in_ms": skip.due_in.map(millis) });
+        holder::add_json_fields(&mut facts, skip.holder.as_ref());
 
-        let is_news = doubt.is_some_and(|doubt| {
+        let is_news = skip.is_doubtful && {
             let subject = format!(
                 "{} {}{name} {:?}",
                 client.location(),
                 client.prefix,
                 args.schedule
             );
-            let skip = format!("{doubt} {:?}", self.run_number());
+            let skip = format!("{} {:?}", skip.kind, self.run_number());
             risks::is_new("skipped", &subject, &skip, report)
-        });
+        };
         let report = Report {
             quiet: report.quiet && !is_news,
             ..*report
         };
-        report.note_with("skipped", message, facts);
+        report.note_with("skipped", &skip.message, facts);
         args.skipped.map_or(Exit::Success, Exit::Conflict)
     }
 

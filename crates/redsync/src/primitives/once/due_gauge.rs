@@ -1,10 +1,10 @@
 //! Keeps the metric that says when a repeated job is *due*: its first scheduled time without a
-//! success. An alert fires if that time is long past. The gauge never decides whether a job runs.
+//! success. An alert fires if that time is long past. While it is behind, the loop also watches for a retry.
 
 use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::Once;
 use super::job_state::{Job, JobNotes};
@@ -17,6 +17,7 @@ pub(super) struct DueGauge {
     labels: Arc<JobLabels>,
     /// True if the gauge depends on the outcome of another machine's run.
     awaits_outcome: AtomicBool,
+    due: AtomicU64,
 }
 
 impl DueGauge {
@@ -25,12 +26,19 @@ impl DueGauge {
             job,
             labels,
             awaits_outcome: AtomicBool::new(false),
+            due: AtomicU64::new(0),
         }
     }
 
     /// Sets the gauge, in seconds since 1970.
     pub(super) fn set(&self, due: u64) {
+        self.due.store(due, Ordering::Relaxed);
         events::job_due(&self.labels, due);
+    }
+
+    /// Returns true if `time` is not known to have succeeded.
+    pub(super) fn is_behind(&self, time: ScheduledTime) -> bool {
+        self.due.load(Ordering::Relaxed) <= time.time
     }
 
     /// Sets the gauge for a job that has no run record from `missed_since` on.

@@ -12,9 +12,10 @@ use std::time::Duration;
 
 use super::Once;
 use super::notes::{AttemptLog, EarlierNotes};
+use super::orders::Draft;
 use super::probe::{Probe, SHORTEST_PROBE, lacks_replicas};
 use super::recording::about_record;
-use super::run_records::{Due, RunRecords};
+use super::run_records::{Due, Rule, RunRecords};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::lock::guard::Guard;
@@ -22,14 +23,14 @@ use crate::lock::lost::{LostSignal, unless_lost};
 use crate::node::fault::UNREPLICATED;
 use crate::node::replica_wait::{REPLICATION_TIME, ReplicaWait};
 use crate::node::{Applied, Claim, Node, NodeFault, Succession};
-use crate::protocol::{Instant, LockName, RequestTimeout, Token};
+use crate::protocol::{Instant, LockName, RequestTimeout, Token, token_id};
 use crate::sync::Mutex;
 
 /// A run that is due, and has yet to be recorded.
 pub(super) struct Start<'a> {
     pub(super) job: &'a Once,
     pub(super) records: &'a RunRecords,
-    pub(super) due: Due,
+    pub(super) due: &'a Due,
     /// When the caller arrived.
     pub(super) began: Instant,
     pub(super) probe: Option<Probe>,
@@ -58,6 +59,7 @@ impl Start<'_> {
             let tried = unless_lost(guard.lost(), LostSignal::check, pin!(trying)).await;
             let error = match tried {
                 Ok(Ok(record)) => {
+                    self.records.remember_own(&record.claim, self.began);
                     record.keep_while_locked();
                     unstarted.record = None;
                     let guard = unstarted.guard.take().expect("it was inserted above");
@@ -164,7 +166,8 @@ struct Writes {
 
 impl EarlyRecord {
     fn new(start: &Start<'_>, lock: LostSignal) -> Result<Self, Error> {
-        let records = start.job.records()?;
+        let mut records = start.job.records()?;
+        records.basis.clone_from(&start.records.basis);
         Ok(Self {
             claim: records.claim()?,
             began: start.began,
@@ -234,6 +237,7 @@ impl EarlyRecord {
         let (records, engine) = (&self.records, &self.records.engine);
         let now = engine.clock.now();
         self.writes.lock().is_withdrawn = true;
+        records.forget_own(&self.claim);
 
         loop {
             // On a hung server, the removal then follows the write, even if this process has ended.
@@ -247,7 +251,7 @@ impl EarlyRecord {
                 return Err(self.may_remain(&sent));
             }
             let Err(error) = self.remove(&sent).await else {
-                return Ok(());
+                break;
             };
 
             let is_minority = error.nodes().len() <= engine.quorum.tolerated();
@@ -258,10 +262,30 @@ impl EarlyRecord {
             };
             match engine.pause_before_retry(error, end).await {
                 Ok(()) => {}
-                Err(_) if is_minority => return Ok(()),
+                Err(_) if is_minority => break,
                 Err(_) => return Err(self.may_remain(&sent)),
             }
         }
+
+        if self.writes.lock().stored_in_time > 0 {
+            // If this fails, a machine that has copied the record skips the job, and says so.
+            let ordering = Box::pin(self.order_removal());
+            engine.timeout(records.timeout(), ordering).await;
+        }
+        Ok(())
+    }
+
+    /// Voids the record where it may be left: in the copies of other machines, and on a node that has failed.
+    async fn order_removal(&self) -> Result<(), Error> {
+        let mut draft = Draft::read(&self.records.engine, &self.records.job).await?;
+        let id = token_id(self.claim.token.as_str());
+        draft.stored.order.remove(draft.now, id);
+
+        let gap = match self.records.rule {
+            Rule::Period(period) => period.length(),
+            Rule::Time(time) => Duration::from_secs(time.until).saturating_sub(draft.now),
+        };
+        draft.write(gap).await
     }
 
     /// SAFETY RULE (protocol §12): without the lock, remove only what a majority has stored in time. The next

@@ -1,5 +1,5 @@
-//! Reads what the nodes store about scheduled jobs: for each job its lock, its two run records and
-//! its four notes. [`job_state`](super::job_state) derives the job's state from them.
+//! Reads what the nodes store about scheduled jobs: for each job its lock, its two run records, its
+//! four notes and its order. [`job_state`](super::job_state) derives the job's state from them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,10 +9,11 @@ use crate::admin::inspect::LockState;
 use crate::admin::list::Listing;
 use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
-use crate::node::{Look, Search};
+use crate::node::{Look, Remedy, Search};
 use crate::primitives::once::job_state::{Job, JobNotes, is_in_future};
 use crate::primitives::once::notes::{Note, NoteKind, NoteWriter, is_job_note};
-use crate::protocol::{InvalidOption, LockName, ScheduledTime};
+use crate::primitives::once::orders::StoredOrder;
+use crate::protocol::{InvalidOption, LockName, Order, ScheduledTime, token_id};
 use crate::redsync::Redsync;
 use crate::sync::join_all;
 
@@ -180,6 +181,16 @@ impl Redsync {
     }
 
     async fn read_jobs(&self, names: &[LockName]) -> Result<Vec<Result<Job, Error>>, Error> {
+        let all = self.settled_notes(names).await?.into_iter();
+        let jobs = all.map(|notes| notes.map(|notes| notes.to_job()));
+        Ok(jobs.filter_map(Result::transpose).collect())
+    }
+
+    /// Reads the notes of each job, and again if an outcome may be on its way.
+    pub(super) async fn settled_notes(
+        &self,
+        names: &[LockName],
+    ) -> Result<Vec<Result<JobNotes, Error>>, Error> {
         let mut all = self.read_notes_in_batches(names).await?;
 
         // An outcome is written concurrently with the lock's release, so a missing one may be on
@@ -208,10 +219,7 @@ impl Redsync {
             }
         }
 
-        let jobs = all
-            .into_iter()
-            .map(|notes| notes.map(|notes| notes.to_job()));
-        Ok(jobs.filter_map(Result::transpose).collect())
+        Ok(all)
     }
 
     async fn read_notes_in_batches(
@@ -245,6 +253,11 @@ fn is_about_other_data(error: &Error) -> bool {
     matches!(error, Error::NoQuorum { nodes, .. } if nodes.iter().any(is_wrong_type))
 }
 
+fn is_denial(error: &Error) -> bool {
+    let mut nodes = error.nodes().iter();
+    nodes.any(|node| node.remedy() == Some(Remedy::Access))
+}
+
 impl JobNotes {
     /// Reads all keys of `job` in one round trip.
     pub(crate) async fn read(
@@ -272,8 +285,19 @@ impl JobNotes {
             Ok::<_, Error>(latest_note(snapshots, |note| !is_in_future(note, now)))
         };
 
+        // As for a call of the job, a key that cannot be read has no order.
+        let order = async |index: usize| {
+            let name = Order::names(job).map(|names| names[index].clone());
+            let snapshots = match read_key(engine, job, name, timeout).await {
+                Err(error) if is_about_other_data(&error) || is_denial(&error) => Vec::new(),
+                snapshots => snapshots?,
+            };
+            let stored = |snapshot: &Look| StoredOrder::in_lease(snapshot.holder.as_ref());
+            Ok::<_, Error>(StoredOrder::merged(snapshots.iter().map(stored)))
+        };
+
         // An error must not drop the other requests, which would count as unanswered.
-        let (lock, first_record, second_record, planned, started, succeeded, failed) = tokio::join!(
+        let (lock, first_record, second_record, planned, started, succeeded, failed, orders) = tokio::join!(
             read_key(engine, job, Ok(job.clone()), timeout),
             record(0),
             record(1),
@@ -281,6 +305,7 @@ impl JobNotes {
             note(NoteKind::Started),
             note(NoteKind::Succeeded),
             note(NoteKind::Failed),
+            join_all([0, 1].map(order)),
         );
 
         let holders: Vec<_> = lock?.into_iter().map(|snapshot| snapshot.holder).collect();
@@ -292,7 +317,9 @@ impl JobNotes {
             LockState::Contended | LockState::Unknown => holders.into_iter().flatten().next(),
         };
 
-        let records = [first_record?, second_record?];
+        let order = StoredOrder::merged(orders.into_iter().collect::<Result<Vec<_>, _>>()?);
+        let is_valid = |record: &Note| !order.order.voids(token_id(record.holder.token()));
+        let records = [first_record?, second_record?].map(|record| record.filter(is_valid));
         Ok(Self {
             name: job.clone(),
             now,
@@ -306,6 +333,7 @@ impl JobNotes {
             started: started?,
             succeeded: succeeded?,
             failed: failed?,
+            order,
         })
     }
 }
@@ -337,7 +365,7 @@ async fn read_key(
     engine.connect(Some(&name)).await;
 
     let mut replies = engine.inspect(&name, engine.all_nodes(), timeout);
-    if is_job_note(&name) {
+    if is_job_note(&name) || Order::job_of(&name).is_some() {
         replies = replies.may_be_denied();
     }
 

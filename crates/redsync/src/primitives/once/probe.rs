@@ -44,7 +44,7 @@ impl RunRecords {
     /// # Errors
     ///
     /// If the replicas still lag at the `end`, or the client is shut down.
-    pub(super) async fn probe(&self, due: Due, end: Instant) -> Result<Option<Probe>, Error> {
+    pub(super) async fn probe(&self, due: &Due, end: Instant) -> Result<Option<Probe>, Error> {
         let (engine, name) = (&self.engine, self.name_of_record(due)?);
         let began = engine.clock.now();
         let end = end.max(began + self.least_for_replicas());
@@ -75,6 +75,17 @@ impl RunRecords {
                 _ => return Ok(None),
             }
         }
+    }
+
+    /// Returns true if the replicas soon have what the nodes have now, such as the record `name`.
+    pub(super) async fn is_replicated(&self, name: &LockName) -> bool {
+        let terms = ReplicaWait {
+            limit: SHORTEST_PROBE,
+            is_probe: true,
+        };
+        let probing = terms.scope(self.replicate_on_majority(name));
+        let probed = self.engine.timeout(SHORTEST_PROBE, probing).await;
+        matches!(probed, Some(Ok(())))
     }
 
     /// Not a broadcast, which would take the time of this wait for the node's latency.
@@ -108,7 +119,7 @@ impl RunRecords {
     }
 
     /// In a cluster, the name decides which server gets the record.
-    fn name_of_record(&self, due: Due) -> Result<LockName, Error> {
+    fn name_of_record(&self, due: &Due) -> Result<LockName, Error> {
         Ok(match self.rule {
             Rule::Period(period) => {
                 let micros = u64::try_from(due.time.as_micros()).unwrap_or(u64::MAX);

@@ -11,12 +11,15 @@ use crate::engine::broadcast::uptime_if;
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
 use crate::node::{Claim, Node, NodeFault, Uptime};
-use crate::protocol::{Expiry, Instant, LockName};
+use crate::protocol::{Expiry, Instant, LockName, Order};
 
 impl RunRecords {
     /// Writes the record of a run that started at `began`. Retries for one expiry.
     pub(super) async fn write(&self, began: Instant) -> Result<(), Error> {
-        self.write_as(&self.claim()?, began).await
+        let claim = self.claim()?;
+        // First, because the nodes may be down.
+        self.remember_own(&claim, began);
+        self.write_as(&claim, began).await
     }
 
     /// As [`write`](Self::write), with the token of `claim`.
@@ -62,6 +65,7 @@ impl RunRecords {
             at_most_once: self.at_most_once,
             claim,
             ago,
+            order: self.order(),
         })
     }
 
@@ -106,6 +110,8 @@ pub(super) struct NewRecord {
     claim: Claim,
     /// How long ago its run began.
     ago: Duration,
+    /// Says which of the nodes' records are void.
+    order: Order,
 }
 
 impl NewRecord {
@@ -115,14 +121,25 @@ impl NewRecord {
         node: &dyn Node,
         early: Option<Permit<'_>>,
     ) -> Result<LockName, NodeFault> {
-        let Self { job, claim, .. } = self;
+        let Self {
+            job, claim, order, ..
+        } = self;
         match self.rule {
             Rule::Period(period) => {
-                period_records::write_record(node, &job, period, claim, self.ago, early).await
+                period_records::write_record(node, &job, period, claim, self.ago, &order, early)
+                    .await
             }
             Rule::Time(time) => {
-                schedule_records::write_record(node, &job, time, claim, self.at_most_once, early)
-                    .await
+                schedule_records::write_record(
+                    node,
+                    &job,
+                    time,
+                    claim,
+                    self.at_most_once,
+                    &order,
+                    early,
+                )
+                .await
             }
         }
     }

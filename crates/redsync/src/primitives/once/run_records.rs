@@ -1,19 +1,24 @@
 //! Reads the records of a job's runs on all nodes (protocol §12).
 //!
-//! Each node's records yield a vote, and `JobVote` decides from the votes whether the job is due.
+//! Each node's answer yields a reading, and a [`query`](super::query) collects those until they decide.
 //! `period_records` and `schedule_records` implement the two kinds of record, and `recording` writes them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Once;
+use super::memory::JobMemory;
+use super::query::Done;
 use crate::engine::Engine;
 use crate::engine::patience::Patience;
 use crate::engine::settings::AttemptConfig;
 use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::node::{Holder, Look, NodeFault};
-use crate::protocol::{Instant, InvalidOption, LockName, Period, RequestTimeout, ScheduledTime};
+use crate::protocol::{
+    CopiedRun, Instant, InvalidOption, LockName, MachineCopy, Order, Period, RequestTimeout,
+    ScheduledTime,
+};
 use crate::wait::TryLimit;
 
 /// What decides whether a call is due.
@@ -38,18 +43,33 @@ pub(super) struct RunRecords {
     pub(super) runs_if_unknown: Option<bool>,
     /// The limit for queries. It never cuts the write of a run short.
     pub(super) limit: TryLimit,
+    pub(super) memory: Option<Arc<dyn JobMemory>>,
+    /// What the query has shown that gave the caller its turn.
+    pub(super) basis: Option<Arc<Basis>>,
+}
+
+/// What a query has shown besides its verdict.
+#[derive(Debug)]
+pub(super) struct Basis {
+    pub(super) order: Order,
+    /// The nodes' clock at `read_at`.
+    pub(super) clock: Duration,
+    pub(super) read_at: Instant,
+    pub(super) has_read_order: bool,
+    /// The run in the machine's copy, and what becomes of that copy. `None` if no majority has answered.
+    pub(super) copy: Option<(Option<CopiedRun>, MachineCopy)>,
 }
 
 /// Whether a job is due.
 pub(super) enum JobStatus {
     /// The job must run.
     Due(Due),
-    /// The job must not run. `None` if its last run is unknown.
-    Done(Option<LastRun>),
+    /// The job must not run.
+    Done(Box<Done>),
 }
 
 /// What the nodes report about a job that is due.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(super) struct Due {
     /// The scheduled time, or that of the current period.
     pub(super) time: Duration,
@@ -60,6 +80,7 @@ pub(super) struct Due {
     /// Which of a schedule's two record names the run will take.
     pub(super) place: usize,
     pub(super) guess: Option<Guess>,
+    pub(super) basis: Arc<Basis>,
 }
 
 /// Why a job runs although the nodes cannot say whether it already has, because they are new or
@@ -104,6 +125,40 @@ pub(super) struct Undecided {
     pub(super) early_by: Option<Duration>,
 }
 
+/// Why a job is not due: the result of [`Once::skip_reason`](crate::Once::skip_reason).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum SkipReason {
+    /// The nodes have the record of a run.
+    Ran(LastRun),
+    /// The nodes lack that record, but this machine [remembers](crate::Once::memory) the run.
+    #[non_exhaustive]
+    Remembered {
+        /// How long until the job is due again, at the latest.
+        due_in: Duration,
+        /// False if the user may not read the job's orders, so that no retry overrules the copy.
+        has_read_orders: bool,
+    },
+    /// An operator has [paused](crate::Redsync::pause_job) the job.
+    #[non_exhaustive]
+    Paused {
+        /// The end of the pause, counted from 1970. It may have passed since the call's scheduled time.
+        until: Duration,
+        /// The owner label of that operator.
+        by: Option<String>,
+        /// True if only this machine remembers the order.
+        is_remembered: bool,
+    },
+    /// An operator has [skipped](crate::Redsync::skip_job) this run.
+    #[non_exhaustive]
+    CalledOff {
+        /// True if only this machine remembers the order.
+        is_remembered: bool,
+    },
+    /// The nodes cannot say whether it has run, and [`run_if_unknown`](crate::Once::run_if_unknown) is false.
+    InDoubt,
+}
+
 /// The run that keeps a job from being due.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -115,6 +170,8 @@ pub struct LastRun {
     /// True if that run was under a schedule with other times. Either the schedule was edited, or
     /// two jobs have the same name by mistake.
     pub has_other_schedule: bool,
+    /// True if an operator has called off the run that would be due then.
+    pub is_next_called_off: bool,
 }
 
 impl RunRecords {
@@ -144,6 +201,8 @@ impl RunRecords {
             at_most_once: once.at_most_once,
             runs_if_unknown: once.runs_if_unknown,
             limit,
+            memory: once.memory.clone(),
+            basis: None,
         })
     }
 
@@ -196,17 +255,34 @@ impl RunRecords {
     }
 
     /// Returns the details from `status` if the job is due. Otherwise emits an event if the skip
-    /// rests on a guess, or on a run under another schedule.
+    /// rests on a guess, an order, or a run under another schedule.
     pub(super) fn if_due(&self, status: &JobStatus) -> Option<Due> {
-        match status {
-            JobStatus::Due(due) => return Some(*due),
-            JobStatus::Done(None) => events::job_in_doubt(&self.job, false),
-            JobStatus::Done(Some(last)) if last.has_other_schedule => {
+        let reason = match status {
+            JobStatus::Due(due) => return Some(due.clone()),
+            JobStatus::Done(done) => &done.reason,
+        };
+        match reason {
+            SkipReason::InDoubt => events::job_in_doubt(&self.job, false),
+            SkipReason::Ran(last) if last.has_other_schedule => {
                 events::job_has_two_schedules(&self.job);
             }
-            JobStatus::Done(Some(_)) => {}
+            SkipReason::Paused { .. } | SkipReason::CalledOff { .. } => {
+                events::job_called_off(&self.job);
+            }
+            SkipReason::Ran(_) | SkipReason::Remembered { .. } => {}
         }
         None
+    }
+
+    /// Returns the order that the caller's turn rests on.
+    pub(super) fn order(&self) -> Order {
+        self.basis.as_ref().map(|it| it.order).unwrap_or_default()
+    }
+
+    /// Returns how long until this machine's wall clock shows `time`.
+    pub(super) fn time_until(&self, time: u64) -> Duration {
+        Duration::from_secs(time)
+            .saturating_sub(Duration::from_micros(self.engine.clock.wall_micros()))
     }
 
     /// Runs `query`, unless the limit comes first.
@@ -222,8 +298,8 @@ impl RunRecords {
 
     async fn query_connected(&self, arrival: Option<Arrival>) -> Result<JobStatus, Undecided> {
         match self.rule {
-            Rule::Period(period) => self.query_period(period, arrival).await,
-            Rule::Time(time) => self.query_time(time).await,
+            Rule::Period(period) => Box::pin(self.query_period(period, arrival)).await,
+            Rule::Time(time) => Box::pin(self.query_time(time)).await,
         }
     }
 

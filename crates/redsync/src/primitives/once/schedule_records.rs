@@ -6,9 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::orders::StoredOrder;
+use super::query::NodeAnswer;
 use super::recording::{Permit, recorded_by_another};
 use super::run_records::{
-    Due, Guess, JobStatus, LastRun, Rule, RunRecords, Undecided, node_clock, or_name_fault,
+    Due, Guess, JobStatus, Rule, RunRecords, Undecided, node_clock, or_name_fault,
 };
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
@@ -16,22 +18,27 @@ use crate::node::{
     Acquired, Claim, Holder, Node, NodeFault, Succession, Uptime, drawn_token, this_process,
 };
 use crate::protocol::{
-    Expiry, JobVote, LockName, OwnerLabel, Payload, ScheduledRuns, ScheduledTime, Token,
+    Expiry, JobVote, LockName, Occasion, Order, OwnerLabel, Payload, Reading, RecordedRun,
+    RunRecord, ScheduledRuns, ScheduledTime, Token, token_id,
 };
 
 impl RunRecords {
-    /// Reads the records on all nodes, and counts their votes until a majority decides.
+    /// Reads the records on all nodes, until a majority decides.
     pub(super) async fn query_time(&self, time: ScheduledTime) -> Result<JobStatus, Undecided> {
         let quorum = self.engine.quorum;
         let is_guarded = self.config.settings.pause_rule.is_guard();
 
         let (engine, timeout) = (&self.engine, self.query_timeout());
-        let answers = engine.ask_all(RequestKind::Look, timeout, |node| {
+        let replies = engine.ask_all(RequestKind::Look, timeout, |node| {
             let job = self.job.clone();
             let clock = Arc::clone(&self.engine.clock);
             async move {
                 let began = clock.now();
-                let stored = NodeRecords::read(&*node, &job).await?;
+                let (stored, order) = tokio::join!(
+                    NodeRecords::read(&*node, &job),
+                    StoredOrder::read(&*node, &job)
+                );
+                let (stored, order) = (stored?, order?);
 
                 // SAFETY RULE (protocol §12): read the uptime after the records. A restart in
                 // between then shows in the uptime. In a cluster, each name may be on another
@@ -42,73 +49,62 @@ impl RunRecords {
                 let took = clock.now().saturating_since(began);
                 let promoted = node.server_run().and_then(|run| run.since_promotion);
                 let uptime = shortest_uptime([one, other], took, is_guarded);
-                Ok((stored, uptime, promoted))
+                match stored.future_record_fault(time) {
+                    Some(fault) => Err(fault),
+                    None => Ok(stored.into_answer(order, uptime, promoted)),
+                }
             }
         });
-        let mut answers = answers.with_patience(self.patience());
+        let mut query = self.collect(|| Occasion::Time(time), replies).await;
 
-        let mut votes = Vec::new();
-        let mut errors = Vec::new();
+        let mut errors = std::mem::take(&mut query.errors);
         let mut early = Vec::new();
+        let order = query.decision.order;
         let mut due = Due {
             time: Duration::from_secs(time.time),
-            ..Due::default()
+            is_called: false,
+            missed_since: order.retries(time).then_some(time.time),
+            place: 0,
+            guess: (query.has_young_server(self.at_most_once)).then_some(Guess::YoungServer),
+            basis: Arc::clone(&query.basis),
         };
         let mut is_uptime_hidden = false;
 
-        while let Some((index, result)) = answers.next().await {
-            let (stored, uptime, promoted) = match result {
-                Ok(reply) => reply,
-                Err(error) => {
-                    errors.push(error);
+        for ((index, answer), vote) in query.answers.iter().zip(&query.decision.votes) {
+            let (node, reading) = (self.engine.node_name(*index), &answer.reading);
+            match vote {
+                None => {
+                    early.push(time.too_early_by(reading.clock, self.at_most_once));
+                    let fault = clock_behind_fault(time, reading.clock);
+                    errors.push(NodeError::failed(node, fault));
                     continue;
                 }
-            };
-
-            let node = self.engine.node_name(index);
-            if let Some(source) = stored.future_record_fault(time) {
-                errors.push(NodeError::Failed { node, source });
-                continue;
+                Some(JobVote::Unknown { .. }) => {
+                    let is_hidden = reading.uptime == Uptime::Unknown;
+                    is_uptime_hidden |= is_hidden;
+                    let wait = (!is_hidden).then(|| self.time_until(time.until));
+                    errors.push(NodeError::withheld(node, wait));
+                }
+                Some(_) => {}
             }
 
-            // A promotion's date only causes a warning, because it may be far too late.
-            if let Some(uptime) = promoted.map(Uptime::AtLeast)
-                && let Some(JobVote::Unknown { .. }) =
-                    time.vote(stored.runs, stored.clock, uptime, self.at_most_once)
+            let last = query.question.vote(reading, &order).1;
+            if let Some(RunRecord { id, run }) = last
+                && let RecordedRun::Time(last) = run
             {
-                due.guess = Some(Guess::YoungServer);
-            }
-
-            let Some(vote) = time.vote(stored.runs, stored.clock, uptime, self.at_most_once) else {
-                early.push(time.too_early_by(stored.clock, self.at_most_once));
-                errors.push(NodeError::failed(
-                    node,
-                    clock_behind_fault(time, stored.clock),
-                ));
-                continue;
-            };
-
-            if let JobVote::Unknown { .. } = vote {
-                is_uptime_hidden |= uptime == Uptime::Unknown;
-                let wait = (uptime != Uptime::Unknown).then(|| self.time_until(time.until));
-                errors.push(NodeError::withheld(node, wait));
-            }
-
-            if let Some((_, last)) = ScheduledTime::latest(stored.runs)
-                && last.schedule == time.schedule
-            {
-                due.missed_since = due.missed_since.max(Some(last.until));
-            }
-
-            due.place = time.place_among(stored.runs).unwrap_or_default();
-            votes.push(vote);
-            match JobVote::decide(&votes, quorum) {
-                Some(JobVote::Ran) => return Ok(JobStatus::Done(self.last_run(stored, time))),
-                Some(_) => return Ok(JobStatus::Due(due)),
-                None => {}
+                let is_it = |(_, holder): &&(_, Holder)| token_id(holder.token()) == id;
+                let name = answer.leases.iter().find(is_it).map(|(name, _)| name);
+                due.place = usize::from(name.is_some_and(|it| it.as_str().ends_with('0')));
+                if last.schedule == time.schedule {
+                    due.missed_since = due.missed_since.max(Some(last.until));
+                }
             }
         }
 
+        if let Some(status) = query.status(self, &due) {
+            return Ok(status);
+        }
+        let votes = query.votes();
         if votes.len() < quorum.majority() {
             // Find how long it takes until enough of the nodes whose clocks are behind can vote.
             early.sort_unstable();
@@ -123,7 +119,7 @@ impl RunRecords {
         // presumed run.
         let guess = match self.runs_if_unknown {
             Some(true) => Guess::RunIfUnknown,
-            Some(false) => return Ok(JobStatus::Done(None)),
+            Some(false) => return Ok(query.skipped_in_doubt()),
             None if JobVote::is_presumed_due(&votes, quorum) => Guess::Restarted,
             None => {
                 return Err(self.undecided(errors, (!is_uptime_hidden).then_some(Duration::MAX)));
@@ -156,28 +152,6 @@ impl RunRecords {
 
         self.engine.pause_until(now + early_by).await
     }
-
-    /// Returns how long until this machine's wall clock shows `time`.
-    fn time_until(&self, time: u64) -> Duration {
-        Duration::from_secs(time)
-            .saturating_sub(Duration::from_micros(self.engine.clock.wall_micros()))
-    }
-
-    fn last_run(&self, mut stored: NodeRecords, call: ScheduledTime) -> Option<LastRun> {
-        let (index, last) = ScheduledTime::latest(stored.runs)?;
-        let next = if last.schedule == call.schedule {
-            last.until.max(call.until)
-        } else {
-            call.until
-        };
-        let has_other_times = (last.time, last.until) != (call.time, call.until);
-
-        Some(LastRun {
-            holder: stored.holders[index].take()?,
-            due_in: self.time_until(next),
-            has_other_schedule: last.schedule != call.schedule && has_other_times,
-        })
-    }
 }
 
 /// One node's records of a job.
@@ -206,6 +180,36 @@ impl NodeRecords {
             runs,
             clock,
         })
+    }
+
+    /// A promotion's date only causes a warning, because it may be far too late.
+    fn into_answer(
+        self,
+        order: StoredOrder,
+        uptime: Uptime,
+        promoted: Option<Duration>,
+    ) -> NodeAnswer {
+        let (mut records, mut leases) = (Vec::new(), Vec::new());
+        for ((name, holder), run) in self.names.into_iter().zip(self.holders).zip(self.runs) {
+            if let Some((holder, run)) = holder.zip(run) {
+                let (id, run) = (token_id(holder.token()), RecordedRun::Time(run));
+                records.push(RunRecord { id, run });
+                leases.push((name, holder));
+            }
+        }
+
+        NodeAnswer {
+            reading: Reading {
+                clock: self.clock,
+                uptime,
+                records,
+                is_called: false,
+                order: order.order,
+            },
+            leases,
+            order,
+            advisory_uptime: promoted.map_or(Uptime::Unbroken, Uptime::AtLeast),
+        }
     }
 
     /// Returns a fault if the latest record is far ahead of both the node's clock and the `call`.
@@ -268,6 +272,7 @@ pub(super) async fn write_record(
     time: ScheduledTime,
     mut claim: Claim,
     at_most_once: bool,
+    order: &Order,
     early: Option<Permit<'_>>,
 ) -> Result<LockName, NodeFault> {
     let permit = early.unwrap_or(&|_| Ok(()));
@@ -283,11 +288,18 @@ pub(super) async fn write_record(
             return Err(clock_behind_fault(time, clock));
         }
 
-        let Some(place) = time.place_among(runs) else {
+        // A node that has missed a retry still has the record of the failed run.
+        let is_void = |holder: &Holder| order.voids(token_id(holder.token()));
+        let void = holders
+            .iter()
+            .position(|it| it.as_ref().is_some_and(is_void));
+        let valid = std::array::from_fn(|index| runs[index].filter(|_| void != Some(index)));
+
+        let Some(place) = time.place_among(valid).map(|place| void.unwrap_or(place)) else {
             if early.is_some() {
                 return Err(recorded_by_another());
             }
-            let latest = ScheduledTime::latest(runs).map_or(0, |(index, _)| index);
+            let latest = ScheduledTime::latest(valid).map_or(0, |(index, _)| index);
             return Ok(names[latest].clone());
         };
 

@@ -145,6 +145,12 @@ impl Turn {
         self.record.guess
     }
 
+    /// Returns false if the user may not read the job's [orders](crate::Redsync::pause_job), so that none
+    /// holds for this caller.
+    pub fn has_read_orders(&self) -> bool {
+        self.record.has_read_orders()
+    }
+
     /// Returns the lock that the job runs under.
     pub const fn guard(&self) -> &Guard {
         &self.guard
@@ -204,6 +210,10 @@ impl PendingRecord {
                 .run_cold(async move { log.succeeded().await });
         }
         Ok(())
+    }
+
+    pub(crate) fn has_read_orders(&self) -> bool {
+        (self.records.basis.as_ref()).is_none_or(|basis| basis.has_read_order)
     }
 
     async fn note_success(&self) {

@@ -18,6 +18,7 @@ use super::markers::marker_notes;
 use super::members::{Member, refused_logins};
 use super::node_timeouts::NodeTimeouts;
 use super::obstacles::{find_obstacle, wrong_role};
+use super::orders::denied_orders;
 use super::sentinels::missing_sentinels;
 use super::successors::check_successors;
 use crate::clock::node::TimerInstant;
@@ -167,12 +168,13 @@ impl Examiner<'_> {
 
         // Each other server needs a new connection, which takes up to three round trips with TLS.
         let limit = self.timeout.as_duration() * 2 + self.round_trip * 3;
-        let (obstacle, members, sentinels, successors, primaries) = tokio::join!(
+        let (obstacle, members, sentinels, successors, primaries, orders) = tokio::join!(
             find_obstacle(route, self.name, info),
             Member::ask_all(route, limit),
             missing_sentinels(route, limit.max(LEAST_WAIT)),
             check_successors(route, info, limit.max(LEAST_WAIT)),
-            several_primaries(route, info, limit.max(LEAST_WAIT))
+            several_primaries(route, info, limit.max(LEAST_WAIT)),
+            denied_orders(route, self.name)
         );
         let node_timeouts = if route.may_fail_over() {
             NodeTimeouts::of(&members)
@@ -196,6 +198,7 @@ impl Examiner<'_> {
         findings.extend(successors);
         findings.extend(primaries);
         findings.extend(silent);
+        findings.extend(orders);
         if self.run.is_some() {
             // Last, because a proxy may close the connection at it.
             findings.extend(unheard_flushes(route, self.name).await);

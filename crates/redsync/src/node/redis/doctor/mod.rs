@@ -19,5 +19,6 @@ mod markers;
 mod members;
 mod node_timeouts;
 mod obstacles;
+mod orders;
 mod sentinels;
 mod successors;

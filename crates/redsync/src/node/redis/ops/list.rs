@@ -181,7 +181,7 @@ fn without_ledger(route: &Route, denial: &NodeFault) -> Page {
 
 /// Takes one step of a `SCAN` for keys of the type `kind`. A cluster's servers are scanned one after
 /// the other, so there `from` is a server's index, a space and its cursor.
-async fn scan_step(
+pub(crate) async fn scan_step(
     route: &Route,
     pattern: &str,
     kind: &str,

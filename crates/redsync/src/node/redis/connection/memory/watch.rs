@@ -52,6 +52,7 @@ struct State {
 /// What one handshake has shown besides INFO.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
+    is_local: bool,
     is_first: bool,
     /// A server that counts as the first only because nobody has read the other clients' signs.
     unchecked: Option<LocalServer>,
@@ -110,7 +111,8 @@ impl ServerWatch {
                 return Ok(evidence);
             };
             evidence.unchecked = local();
-            evidence.is_first = evidence.unchecked.is_some();
+            evidence.is_local = evidence.unchecked.is_some();
+            evidence.is_first = evidence.is_local;
             state.first_met = state.first_met.take().or(evidence.unchecked.clone());
             state.show_signs();
             (mode, state.prefix.clone())
@@ -262,6 +264,7 @@ impl ServerWatch {
         Some(ServerRun {
             // The usual local server needs no reading of the clock.
             age: since.filter(|_| !evidence.is_first).map(elapsed),
+            is_local: evidence.is_local,
             is_first: evidence.is_first,
             since_promotion: promoted_at.map(elapsed),
             since_start: promoted_at.and(info.started()).map(elapsed),

@@ -1,0 +1,127 @@
+//! `jobs --retry`, `--skip`, `--pause` and `--resume`, and what calls and monitors then see.
+
+use redsync_testkit::RedisServer;
+
+use crate::support::{Machine, Outcome};
+
+/// Its next time is in 2032.
+const RARELY: &str = "TZ=UTC 0 0 29 2 */7";
+
+fn once(machine: &Machine, options: &[&str], name: &str, command: &str) -> Outcome {
+    let once = ["once", "--unknown", "run", "--schedule", RARELY];
+    machine.redsync([&once, options, &["-c", command, "--", name]].concat())
+}
+
+#[test]
+fn a_failed_payment_says_so_and_runs_again_after_the_retry_that_it_names() {
+    let server = RedisServer::start();
+    let [payer, operator] = [(); 2].map(|()| Machine::with_nodes([&server]));
+    let pay = |options: &[&str], command| {
+        once(
+            &payer,
+            &[options, &["--at-most-once"]].concat(),
+            "pay day",
+            command,
+        )
+    };
+    pay(&[], "exit 3").exits(3);
+
+    let skipped = pay(&[], "echo paid");
+    skipped.exits(0);
+    skipped.stderr_has("\"pay day\" failed on ");
+    skipped.stderr_has("`redsync jobs --retry 'pay day'`");
+    pay(&["-q"], "echo paid").stderr_is("");
+
+    let ordered = operator.redsync(["jobs", "--retry", "pay day"]);
+    ordered.stdout_is(
+        "the run of \"pay day\" for 2004-02-29T00:00:00Z is due again; its next call runs it\n",
+    );
+    pay(&[], "echo paid").stdout_is("paid\n");
+    let refused = operator.redsync(["jobs", "--retry", "pay day"]);
+    refused.exits(1);
+    refused.stderr_has("has succeeded");
+}
+
+#[test]
+fn a_pause_shows_in_calls_in_the_list_and_in_metrics() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    once(&machine, &[], "job", "exit 3").exits(3);
+
+    let ordered = machine
+        .redsync(["jobs", "--pause", "job", "--for", "3d", "--json"])
+        .json();
+
+    let listed = machine.redsync(["jobs", "--check", "--json"]);
+    listed.exits(0);
+    let job = &listed.json()["jobs"][0];
+    assert_eq!(
+        (&job["state"], &job["paused"]["until"]),
+        (&"paused".into(), &ordered["paused_until"])
+    );
+    let by = job["paused"]["by"].as_str().unwrap();
+    machine
+        .redsync(["jobs"])
+        .stdout_has(&format!("\n  paused by {by} until 20"));
+    let gauge = "redsync_job_paused_until_timestamp_seconds";
+    let gauge = format!(
+        "{gauge}{{name=\"job\",by=\"{by}\"}} {}\n",
+        ordered["paused_until"]
+    );
+    machine.redsync(["jobs", "--prometheus"]).stdout_has(&gauge);
+    machine.redsync(["ls"]).stdout_lacks("order");
+
+    let skipped = once(&machine, &["--skipped", "7"], "job", "echo ran");
+    skipped.exits(7);
+    skipped.stderr_has(&format!("{by} has paused it until"));
+    once(&machine, &["-q"], "job", "echo ran").stderr_is("");
+    let resumed = machine.redsync(["jobs", "--resume", "job"]);
+    resumed.stdout_starts_with("job \"job\" is not paused; it runs next at 2032-02-29T00:00:00Z");
+}
+
+#[test]
+fn a_mistake_in_an_order_changes_nothing() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    once(&machine, &[], "job", "true").exits(0);
+
+    for (words, code, cause) in [
+        ("--skip jbo", 1, "there is no job \"jbo\""),
+        ("--pause jbo --for 1h", 1, "there is no job \"jbo\""),
+        ("--pause job", 64, "--for"),
+        ("--pause job --for 1ms", 64, "1 s"),
+        ("--skip job --for 1h", 64, "--for"),
+        ("--skip job --resume job", 64, "--resume"),
+        ("--skip job other", 64, "--skip"),
+    ] {
+        let refused = machine.redsync(["jobs"].into_iter().chain(words.split(' ')));
+        refused.exits(code);
+        refused.stderr_has(cause);
+    }
+    assert!(!server.keys().iter().any(|key| key.contains("order")));
+}
+
+#[test]
+fn a_user_who_may_not_read_the_order_runs_the_job_and_is_told() {
+    let server = RedisServer::start();
+    let keys = ["~job", "~job:done:at:*", "~job:redsync-*", "~{*"];
+    server.command(
+        &[
+            &["ACL", "SETUSER", "ann", "on", ">pw", "+@all", "&*"],
+            &keys[..],
+        ]
+        .concat(),
+    );
+    let url = server.url().replace("://", "://ann:pw@");
+    let machine = Machine::with_nodes([&server]);
+
+    let call = once(&machine, &["--node", &url], "job", "echo ran");
+
+    call.stdout_is("ran\n");
+    call.stderr_has("may not read its orders");
+    machine
+        .redsync(["jobs", "--check", "--node", &url, "job"])
+        .exits(0);
+    let doctor = machine.redsync(["doctor", "--node", &url]);
+    doctor.stdout_has("ACL SETUSER ann '~job:done:*'");
+}

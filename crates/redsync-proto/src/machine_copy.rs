@@ -1,0 +1,102 @@
+//! Defines what one machine remembers of a job, for the case that the nodes lose it (protocol §12).
+//!
+//! All times are by the nodes' clock.
+
+use core::time::Duration;
+
+use crate::order::{millis, up_to};
+use crate::{Given, Order};
+
+/// A machine's copy of a job's last run, and of what its order calls off.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MachineCopy {
+    /// The last run that the machine has made or seen.
+    pub run: Option<CopiedRun>,
+    /// Only its pause and its skip are stored.
+    pub order: Order,
+}
+
+/// A copy of a run record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopiedRun {
+    /// The scheduled time, or with a period the start of the run.
+    pub began: Duration,
+    /// The machine's last call, which decides whether a job with a period is called often.
+    pub called: Duration,
+    /// [`Order::retried`] when the copy was made. A later retry voids it.
+    pub retried: u64,
+    /// The [id](crate::token_id) of the record.
+    pub id: u32,
+}
+
+impl MachineCopy {
+    /// Returns eight little-endian numbers of 48 bits: four for the run, and four for the order.
+    pub fn to_bytes(&self) -> [u8; 48] {
+        let run = self.run.map_or([0; 4], |run| {
+            let (began, called) = (millis(run.began), millis(run.called));
+            [began, called, run.retried, run.id.into()]
+        });
+        let (pause, skip) = (self.order.pause, self.order.skip);
+        let pause = pause.map_or([0; 2], |it| [it.number, it.value]);
+        let skip = skip.map_or([0; 2], |it| [it.number, it.value.time]);
+
+        let numbers = [run, [pause[0], pause[1], skip[0], skip[1]]];
+        core::array::from_fn(|index| numbers.as_flattened()[index / 6].to_le_bytes()[index % 6])
+    }
+
+    /// Reads [`to_bytes`](Self::to_bytes). Zeros mean that the machine knows nothing.
+    pub fn from_bytes(bytes: [u8; 48]) -> Self {
+        let [began, called, retried, id, paused, until, skipped, time] =
+            core::array::from_fn(|index| {
+                let [a, b, c, d, e, f] = bytes.as_chunks().0[index];
+                u64::from_le_bytes([a, b, c, d, e, f, 0, 0])
+            });
+
+        let run = u32::try_from(id).ok().filter(|_| began > 0);
+        let mut order = Order::default();
+        order.pause = given(paused, until);
+        order.skip = given(skipped, up_to(time));
+        Self {
+            run: run.map(|id| CopiedRun {
+                began: Duration::from_millis(began),
+                called: Duration::from_millis(called),
+                retried,
+                id,
+            }),
+            order,
+        }
+    }
+}
+
+fn given<T>(number: u64, value: T) -> Option<Given<T>> {
+    (number > 0).then_some(Given { number, value })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_has_this_format_in_all_versions() {
+        let numbers: [u64; 8] = [
+            1_804_645_800_000,
+            1_804_649_400_000,
+            1_804_600_000_000,
+            0xabcd_ef12,
+            1_804_680_000_000,
+            1_804_766_400_000,
+            1_804_680_000_001,
+            1_804_732_200,
+        ];
+        let bytes = core::array::from_fn(|index| (numbers[index / 6] >> (index % 6 * 8)) as u8);
+
+        let copy = MachineCopy::from_bytes(bytes);
+        let run = copy.run.unwrap();
+        let times = [run.began, run.called].map(millis);
+        assert_eq!((times, run.retried), ([numbers[0], numbers[1]], numbers[2]));
+        assert_eq!((run.id, copy.order.end()), (0xabcd_ef12, 1_804_766_400));
+        assert_eq!(copy.order.skip, given(numbers[6], up_to(numbers[7])));
+        assert_eq!(copy.to_bytes(), bytes);
+        assert_eq!(MachineCopy::from_bytes([0; 48]), MachineCopy::default());
+    }
+}

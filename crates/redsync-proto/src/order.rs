@@ -1,0 +1,431 @@
+//! Defines a job's *order*: what operators have decided about its runs (protocol §12).
+//!
+//! An order has independent parts, and each says when it was given. [`Order::merge`] keeps the later
+//! of each. So nodes, machines and operators that have missed one another still arrive at the same order.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+use core::time::Duration;
+
+use crate::{InvalidOption, LockName, Period, ScheduledTime, Uptime};
+
+/// What operators have decided about a job. The default decides nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Order {
+    /// When it was last changed. Such *numbers* are milliseconds since 1970 by the nodes' clock, and only rise.
+    pub number: u64,
+    /// No time runs before this one, in milliseconds since 1970.
+    pub pause: Option<Given<u64>>,
+    /// This time does not run, and neither does any of its schedule that its record would cover.
+    pub skip: Option<Given<ScheduledTime>>,
+    /// The number of the last resumption, which ends each earlier pause and skip.
+    resumed: u64,
+    /// The last run is due again. The value is its scheduled time, or 0 if that is unknown.
+    pub retry: Option<Given<u64>>,
+    /// The [ids](token_id) of the records that were last removed on purpose, the latest first.
+    removed: [Option<u32>; REMOVED],
+}
+
+/// One part of an [`Order`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Given<T> {
+    /// When it was given.
+    pub number: u64,
+    /// What was ordered.
+    pub value: T,
+}
+
+/// # Giving orders
+///
+/// `now` is the nodes' clock.
+impl Order {
+    /// Calls off all times for `length`, in place of any earlier pause.
+    pub fn pause(&mut self, now: Duration, length: Duration) {
+        self.pause = Some(self.give(now, millis(now.saturating_add(length))));
+    }
+
+    /// Calls off `time`. The skip of a later time stays.
+    pub fn skip(&mut self, now: Duration, time: ScheduledTime) {
+        let later = self.for_schedule(time.schedule).skip.map(|skip| skip.value);
+        let time = later.filter(|later| later.time > time.time).unwrap_or(time);
+        self.skip = Some(self.give(now, time));
+    }
+
+    /// Ends the pause, or else takes back a skip. The times up to `now` stay called off, so that none is made up.
+    pub fn resume(&mut self, now: Duration) {
+        let is_kept = |skip: &Given<ScheduledTime>| {
+            self.paused_until(now).is_some() && skip.value.time > now.as_secs()
+        };
+        let kept = self.skip.filter(is_kept);
+
+        self.resumed = self.give(now, ()).number;
+        self.end_at(millis(now));
+        if let Some(skip) = kept {
+            self.skip(now, skip.value);
+        }
+    }
+
+    /// Makes the last run due again. Its `time` then runs even if it was called off.
+    pub fn retry(&mut self, now: Duration, time: Option<u64>) {
+        self.retry = Some(self.give(now, time.unwrap_or_default()));
+    }
+
+    /// Voids the record with this `id`, on each node and in each machine's copy that keeps it.
+    pub fn remove(&mut self, now: Duration, id: u32) {
+        self.give(now, ());
+        self.removed = first_distinct([Some(id)].into_iter().chain(self.removed));
+    }
+
+    fn give<T>(&mut self, now: Duration, value: T) -> Given<T> {
+        self.number = millis(now).max(self.number.saturating_add(1));
+        Given {
+            number: self.number,
+            value,
+        }
+    }
+
+    /// Applies the last resumption, which took place at `end`, in milliseconds.
+    fn end_at(&mut self, end: u64) {
+        let resumed = self.resumed;
+        if let Some(pause) = self.pause.as_mut().filter(|it| it.number < resumed) {
+            pause.value = pause.value.min(end);
+        }
+        if let Some(skip) = self.skip.as_mut().filter(|it| it.number < resumed)
+            && skip.value.time > end / 1_000
+        {
+            skip.value = up_to(end / 1_000);
+        }
+    }
+}
+
+/// # Obeying them
+impl Order {
+    /// Returns the order that has the later of each part.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        let (later, earlier) = if self.number >= other.number {
+            (self, other)
+        } else {
+            (other, self)
+        };
+
+        // A resumption shortens a part, and leaves its number.
+        let (pauses, skips) = ([earlier.pause, later.pause], [earlier.skip, later.skip]);
+        let mut merged = Self {
+            number: later.number,
+            pause: latest(pauses, |until| until),
+            skip: latest(skips, |skipped| skipped.time),
+            resumed: later.resumed.max(earlier.resumed),
+            retry: latest([earlier.retry, later.retry], |time| time),
+            removed: first_distinct(later.removed.into_iter().chain(earlier.removed)),
+        };
+        merged.end_at(merged.resumed);
+        merged
+    }
+
+    /// Returns the order without a skip that was given under another `schedule`.
+    #[must_use]
+    pub fn for_schedule(self, schedule: u32) -> Self {
+        let skip =
+            (self.skip).filter(|skip| [schedule, ANY_SCHEDULE].contains(&skip.value.schedule));
+        Self { skip, ..self }
+    }
+
+    /// Returns the end of the pause, if that is after `now`.
+    pub fn paused_until(&self, now: Duration) -> Option<Duration> {
+        Some(Duration::from_millis(self.pause?.value)).filter(|until| now < *until)
+    }
+
+    /// Returns true if a pause or a skip calls `time` off.
+    pub fn calls_off(&self, time: ScheduledTime) -> bool {
+        // Another spelling of the schedule has the same times.
+        let same = self.skip.filter(|skip| skip.value.time == time.time);
+        let own = self.for_schedule(time.schedule).skip;
+        let skip = same.or(own.filter(|skip| skip.value.covers(time)));
+        self.pauses(time) || skip.is_some_and(|skip| !self.retries_after(skip.number, time))
+    }
+
+    /// Returns true if a pause calls `time` off.
+    pub fn pauses(&self, time: ScheduledTime) -> bool {
+        let pause = self
+            .pause
+            .filter(|pause| time.time < pause.value.div_ceil(1_000));
+        pause.is_some_and(|pause| !self.retries_after(pause.number, time))
+    }
+
+    /// Returns true if a retry was ordered for `time`, or since.
+    pub fn retries(&self, time: ScheduledTime) -> bool {
+        self.retries_after(0, time) || time.time <= self.retried() / 1_000
+    }
+
+    /// Returns true if `time` was retried after the order with this `number`.
+    fn retries_after(&self, number: u64, time: ScheduledTime) -> bool {
+        self.retry
+            .is_some_and(|retry| retry.number > number && retry.value == time.time)
+    }
+
+    /// Returns the second from which on no time is called off.
+    pub fn end(&self) -> u64 {
+        let after_skip = self.skip.map(|skip| skip.value.time.saturating_add(1));
+        let end = after_skip.max(self.pause.map(|pause| pause.value.div_ceil(1_000)));
+        end.unwrap_or_default()
+    }
+
+    /// Returns the number of the last retry, or 0.
+    pub fn retried(&self) -> u64 {
+        self.retry.map_or(0, |retry| retry.number)
+    }
+
+    /// Returns true if the record with this `id` was removed on purpose.
+    pub fn voids(&self, id: u32) -> bool {
+        self.removed.contains(&Some(id))
+    }
+
+    /// Returns true if a node has been up since a retry that was ordered after `time`. It then
+    /// knows each run of that time which still counts.
+    pub(crate) fn ends_doubt(&self, time: u64, clock: Duration, uptime: Uptime) -> bool {
+        let (Some(retry), Uptime::AtLeast(uptime)) = (self.retry, uptime) else {
+            return false;
+        };
+        // A number may be a few milliseconds ahead. If it is further, a clock was wrong.
+        let ordered = Duration::from_millis(retry.number);
+        (time..=clock.as_secs() + 1).contains(&ordered.as_secs())
+            && clock.saturating_sub(ordered) <= uptime
+    }
+}
+
+/// # Storing them
+impl Order {
+    /// Returns the two names of the order of `job`. A new order takes the place of the older one,
+    /// so that readers always find the last.
+    ///
+    /// # Errors
+    ///
+    /// [`InvalidOption`] if the job's name leaves no room for them.
+    pub fn names(job: &LockName) -> Result<[LockName; 2], InvalidOption> {
+        let name = |end| job.derive(format!("{job}{}{end}", Period::INFIX), "for an order");
+        Ok([name(NAME_SUFFIXES[0])?, name(NAME_SUFFIXES[1])?])
+    }
+
+    /// Returns the job, if `name` has the form of one of these [names](Self::names).
+    pub fn job_of(name: &LockName) -> Option<&str> {
+        let (job, end) = name.as_str().rsplit_once(Period::INFIX)?;
+        NAME_SUFFIXES.contains(&end).then_some(job)
+    }
+
+    /// Returns the TTL of its lease: 30 days after the job's next time, if that is at most `gap` after the [end](Self::end).
+    pub fn expiry(&self, now: Duration, gap: Duration) -> Duration {
+        up_to(self.end()).record_expiry(now) + gap
+    }
+
+    /// Returns the payload of its lease's token.
+    pub fn payload(&self) -> String {
+        let pair = |part: Given<u64>| format!("{},{}", part.number, part.value);
+        let skip = |skip: Given<ScheduledTime>| {
+            let time = skip.value.payload().replace(' ', "/");
+            format!("{},{time}", skip.number)
+        };
+        let ids = self.removed.iter().flatten().map(|id| format!("{id:x}"));
+        let ids = Some(ids.collect::<Vec<_>>().join(",")).filter(|ids| !ids.is_empty());
+
+        let parts = [
+            ("order", Some(format!("{}", self.number))),
+            ("pause", self.pause.map(pair)),
+            ("skip", self.skip.map(skip)),
+            (
+                "resumed",
+                (self.resumed > 0).then(|| format!("{}", self.resumed)),
+            ),
+            ("retry", self.retry.map(pair)),
+            ("removed", ids),
+        ];
+        let word = |(key, value): (&str, Option<String>)| Some(format!("{key}={}", value?));
+        let words: Vec<_> = parts.into_iter().filter_map(word).collect();
+        words.join(" ")
+    }
+
+    /// Reads a [payload](Self::payload). Later versions may add words.
+    pub fn in_payload(payload: &str) -> Option<Self> {
+        let value = |key: &str| {
+            let mut words = payload.split(' ');
+            words.find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
+        };
+        let number = |text: &str| text.parse::<u64>().ok();
+        let ids = value("removed").unwrap_or_default().split(',');
+
+        Some(Self {
+            number: value("order").and_then(number)?,
+            pause: Given::parse(value("pause"), number),
+            skip: Given::parse(value("skip"), |time| {
+                ScheduledTime::in_payload(&time.replace('/', " "))
+            }),
+            resumed: value("resumed").and_then(number).unwrap_or_default(),
+            retry: Given::parse(value("retry"), number),
+            removed: first_distinct(ids.map(|id| u32::from_str_radix(id, 16).ok())),
+        })
+    }
+}
+
+impl<T> Given<T> {
+    fn parse(text: Option<&str>, parse: impl Fn(&str) -> Option<T>) -> Option<Self> {
+        let (number, value) = text?.split_once(',')?;
+        Some(Self {
+            number: number.parse().ok()?,
+            value: parse(value)?,
+        })
+    }
+}
+
+/// Identifies a run record, or the lock of an attempt, by its token. Nodes shorten long tokens, so only the start counts.
+pub fn token_id(token: &str) -> u32 {
+    const_fnv1a_hash::fnv1a_hash_32(token.as_bytes(), Some(64))
+}
+
+/// Returns a time that covers exactly the times up to `time`, of any schedule.
+pub(crate) const fn up_to(time: u64) -> ScheduledTime {
+    ScheduledTime {
+        time,
+        until: time,
+        schedule: ANY_SCHEDULE,
+        offsets: None,
+    }
+}
+
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Returns the part with the higher number, and of two equal ones that with the earlier `end`.
+fn latest<T: Copy>(parts: [Option<Given<T>>; 2], end: impl Fn(T) -> u64) -> Option<Given<T>> {
+    let parts = parts.into_iter().flatten();
+    parts.max_by_key(|part| (part.number, Reverse(end(part.value))))
+}
+
+fn first_distinct(ids: impl Iterator<Item = Option<u32>>) -> [Option<u32>; REMOVED] {
+    let mut distinct = [None; REMOVED];
+    for id in ids.flatten() {
+        if let Some(place) = distinct.iter_mut().find(|it| it.is_none_or(|it| it == id)) {
+            *place = Some(id);
+        }
+    }
+    distinct
+}
+
+const ANY_SCHEDULE: u32 = 0;
+
+const NAME_SUFFIXES: [&str; 2] = ["order", "order:1"];
+
+/// As many as fit into a payload beside all other parts.
+const REMOVED: usize = 7;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Payload;
+
+    const NOON: Duration = Duration::from_secs(1_804_680_000);
+    const DAY: Duration = Duration::from_secs(86_400);
+
+    /// 02:30 in UTC, `day` days after that noon's.
+    fn night(day: u64) -> ScheduledTime {
+        let time = 1_804_645_800 + day * DAY.as_secs();
+        ScheduledTime {
+            time,
+            until: time + DAY.as_secs(),
+            schedule: 0xfeed_f00d,
+            offsets: Some([-36_000; 2]),
+        }
+    }
+
+    fn after(change: impl FnOnce(&mut Order)) -> Order {
+        let mut order = Order::default();
+        change(&mut order);
+        order
+    }
+
+    fn nights_off(order: Order) -> [bool; 4] {
+        [0, 1, 2, 3].map(|day| order.calls_off(night(day)))
+    }
+
+    #[test]
+    fn an_order_has_this_format_in_all_versions() {
+        let stored = "order=1804680000004 pause=1804680000001,1804766400000 \
+            skip=1804680000002,1804732200/1804818600/feedf00d/zone=-36000,-36000 resumed=1804680000000 \
+            retry=1804680000003,1804645800 removed=abcdef12";
+        let mut order = after(|order| {
+            order.resume(NOON);
+            order.pause(NOON, DAY);
+            order.skip(NOON, night(1));
+            order.retry(NOON, Some(night(0).time));
+            order.remove(NOON, 0xabcd_ef12);
+        });
+
+        assert_eq!(order.payload(), stored);
+        assert_eq!(Order::in_payload(&format!("{stored} more=1")), Some(order));
+        let names = Order::names(&LockName::new("pay").unwrap()).unwrap();
+        assert_eq!(
+            names.each_ref().map(LockName::as_str),
+            ["pay:done:order", "pay:done:order:1"]
+        );
+
+        (0..20).for_each(|id| order.remove(NOON, u32::MAX - id));
+        assert!(order.payload().len() <= Payload::MAX_BYTES);
+        assert!(order.voids(u32::MAX - 19) && !order.voids(u32::MAX));
+    }
+
+    #[test]
+    fn only_a_resumption_or_a_new_pause_shortens_a_pause() {
+        let paused = after(|order| order.pause(NOON, DAY * 2));
+        // Each of these operators has missed the pause, as after a flush.
+        let then = |change: fn(&mut Order, Duration)| {
+            nights_off(paused.merge(after(|order| change(order, NOON + DAY))))
+        };
+
+        let whole = [true, true, true, false];
+        assert_eq!(then(|order, now| order.skip(now, night(1))), whole);
+        assert_eq!(then(|order, now| order.retry(now, None)), whole);
+        assert_eq!(then(|order, now| order.remove(now, 1)), whole);
+        let shortened = [true, true, false, false];
+        assert_eq!(then(Order::resume), shortened);
+        assert_eq!(then(|order, now| order.pause(now, DAY / 4)), shortened);
+    }
+
+    #[test]
+    fn a_retry_lets_only_its_own_time_run_until_that_is_called_off_again() {
+        let mut order = after(|order| order.pause(NOON, DAY * 2));
+        order.retry(NOON, Some(night(0).time));
+        assert_eq!(nights_off(order), [false, true, true, false]);
+
+        order.skip(NOON, night(0));
+        assert_eq!(nights_off(order), [true, true, true, false]);
+    }
+
+    #[test]
+    fn a_skip_outlasts_that_of_an_earlier_time_but_not_an_edit_of_the_schedule() {
+        let mut order = after(|order| order.skip(NOON, night(2)));
+        order.skip(NOON, night(0));
+        assert_eq!(nights_off(order), [true, true, true, false]);
+
+        let edited = |day| ScheduledTime {
+            schedule: 7,
+            ..night(day)
+        };
+        assert!(!order.calls_off(edited(1)) && order.calls_off(edited(2)));
+    }
+
+    #[test]
+    fn a_resumption_calls_nothing_off_and_takes_back_only_a_skip_that_is_to_come() {
+        assert_eq!(nights_off(after(|order| order.resume(NOON))), [false; 4]);
+
+        let mut order = after(|order| order.skip(NOON, night(1)));
+        assert_eq!(nights_off(order), [true, true, false, false]);
+        // The first one ends only the pause.
+        order.pause(NOON, DAY * 3);
+        order.resume(NOON);
+        assert_eq!(nights_off(order), [true, true, false, false]);
+        order.resume(NOON);
+        assert_eq!(nights_off(order), [true, false, false, false]);
+    }
+}
