@@ -31,7 +31,7 @@ pub struct CopiedRun {
 
 impl MachineCopy {
     /// Returns eight little-endian numbers of 48 bits: four for the run, and four for the order.
-    pub fn to_bytes(&self) -> [u8; 48] {
+    pub fn to_bytes(self) -> [u8; 48] {
         let run = self.run.map_or([0; 4], |run| {
             let (began, called) = (millis(run.began), millis(run.called));
             [began, called, run.retried, run.id.into()]

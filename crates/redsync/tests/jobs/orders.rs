@@ -191,7 +191,7 @@ async fn a_loop_obeys_each_order() {
         if day == 1 { Err("it fails") } else { Ok(()) }
     };
     let job = nightly(&client).at_most_once();
-    job.repeat(operator, |time| work(time)).await.unwrap();
+    job.repeat(operator, work).await.unwrap();
 
     assert_eq!(runs.into_inner(), [1, 1, 2, 4, 7]);
 }

@@ -104,14 +104,14 @@ impl RunRecords {
 /// A record on its way to the nodes.
 #[derive(Clone)]
 pub(super) struct NewRecord {
-    job: LockName,
+    pub(super) job: LockName,
     rule: Rule,
-    at_most_once: bool,
-    claim: Claim,
+    pub(super) at_most_once: bool,
+    pub(super) claim: Claim,
     /// How long ago its run began.
-    ago: Duration,
+    pub(super) ago: Duration,
     /// Says which of the nodes' records are void.
-    order: Order,
+    pub(super) order: Order,
 }
 
 impl NewRecord {
@@ -121,26 +121,9 @@ impl NewRecord {
         node: &dyn Node,
         early: Option<Permit<'_>>,
     ) -> Result<LockName, NodeFault> {
-        let Self {
-            job, claim, order, ..
-        } = self;
         match self.rule {
-            Rule::Period(period) => {
-                period_records::write_record(node, &job, period, claim, self.ago, &order, early)
-                    .await
-            }
-            Rule::Time(time) => {
-                schedule_records::write_record(
-                    node,
-                    &job,
-                    time,
-                    claim,
-                    self.at_most_once,
-                    &order,
-                    early,
-                )
-                .await
-            }
+            Rule::Period(period) => period_records::write_record(node, period, self, early).await,
+            Rule::Time(time) => schedule_records::write_record(node, time, self, early).await,
         }
     }
 }

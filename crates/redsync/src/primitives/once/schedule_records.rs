@@ -8,18 +8,18 @@ use std::time::Duration;
 
 use super::orders::StoredOrder;
 use super::query::NodeAnswer;
-use super::recording::{Permit, recorded_by_another};
+use super::recording::{NewRecord, Permit, recorded_by_another};
 use super::run_records::{
     Due, Guess, JobStatus, Rule, RunRecords, Undecided, node_clock, or_name_fault,
 };
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
 use crate::node::{
-    Acquired, Claim, Holder, Node, NodeFault, Succession, Uptime, drawn_token, this_process,
+    Acquired, Holder, Node, NodeFault, Succession, Uptime, drawn_token, this_process,
 };
 use crate::protocol::{
-    Expiry, JobVote, LockName, Occasion, Order, OwnerLabel, Payload, Reading, RecordedRun,
-    RunRecord, ScheduledRuns, ScheduledTime, Token, token_id,
+    Expiry, JobVote, LockName, Occasion, OwnerLabel, Payload, Reading, RecordedRun, RunRecord,
+    ScheduledRuns, ScheduledTime, Token, token_id,
 };
 
 impl RunRecords {
@@ -268,13 +268,11 @@ pub(super) fn record_token(
 /// its records. Returns the name of the latest.
 pub(super) async fn write_record(
     node: &dyn Node,
-    job: &LockName,
     time: ScheduledTime,
-    mut claim: Claim,
-    at_most_once: bool,
-    order: &Order,
+    record: NewRecord,
     early: Option<Permit<'_>>,
 ) -> Result<LockName, NodeFault> {
+    let (job, order, mut claim) = (&record.job, &record.order, record.claim);
     let permit = early.unwrap_or(&|_| Ok(()));
     // Retry if another caller's late write takes the name first.
     for _ in 0..3 {
@@ -284,7 +282,7 @@ pub(super) async fn write_record(
             runs,
             clock,
         } = NodeRecords::read(node, job).await?;
-        if !time.too_early_by(clock, at_most_once).is_zero() {
+        if !time.too_early_by(clock, record.at_most_once).is_zero() {
             return Err(clock_behind_fault(time, clock));
         }
 
