@@ -71,7 +71,18 @@ fn every_long_help_has_its_sections_in_the_same_order() {
 
 #[test]
 fn every_option_is_explained_with_its_default() {
-    let without_default = ["--command", "--and", "--schedule", "--every", "--forget"];
+    let without_default = [
+        "--command",
+        "--and",
+        "--schedule",
+        "--every",
+        "--forget",
+        "--retry",
+        "--skip",
+        "--pause",
+        "--for",
+        "--resume",
+    ];
     for command in subcommands() {
         for option in options(&help(&command, "--help")) {
             let name = option.name;

@@ -95,6 +95,7 @@ impl CronMachine {
             0o644,
         );
         self.write(user, "send-invoices", JOB);
+        self.write(user, "pay-invoices", JOB);
         self.write(user, "send-report", JOB);
         chown(self.path(&home), Some(id), None).unwrap();
         home

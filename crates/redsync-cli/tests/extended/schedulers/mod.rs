@@ -28,7 +28,7 @@ fn the_crontabs_of_the_manual_work_under_busybox() {
 /// database of its own.
 fn assert_crontabs_work(cron: Cron) {
     let (server, crontabs) = (RedisServer::start(), crontabs());
-    assert_eq!(crontabs.len(), 6, "{crontabs:#?}");
+    assert_eq!(crontabs.len(), 7, "{crontabs:#?}");
     let mut machines = [(); 3].map(|()| CronMachine::new(cron));
     for (user, crontab) in crontabs.iter().enumerate() {
         let url = format!("{}/{user}", server.url());

@@ -178,13 +178,14 @@ async fn a_holder_keeps_its_lock_and_the_waiters_their_order_through_failovers()
 /// Takes the lock, and lets a replica take over that lacks the lease. Returns the former holder's
 /// guard.
 async fn lose_a_lease(sentinels: &Sentinels, holder: &Redsync) -> Guard {
+    let mutex = holder.mutex("name").expiry(EXPIRY).renew(false);
+    let guard = mutex.held().await;
+    fail_over_without_the_lease(sentinels);
+    guard
+}
+
+fn fail_over_without_the_lease(sentinels: &Sentinels) {
     let old = sentinels.primary();
-    let guard = holder
-        .mutex("name")
-        .expiry(EXPIRY)
-        .renew(false)
-        .held()
-        .await;
     for replica in (0..3)
         .filter(|number| *number != old)
         .map(|number| sentinels.server(number))
@@ -202,7 +203,6 @@ async fn lose_a_lease(sentinels: &Sentinels, holder: &Redsync) -> Guard {
     wait_until("the new primary takes writes", DEADLINE, || {
         !new.info("replication").contains("min_slaves_good_slaves:0")
     });
-    guard
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -256,7 +256,11 @@ async fn without_the_guard_a_failover_gives_the_lock_to_two_clients() {
         connect_guarded_to(&url).await,
         connect_guarded_to(&url).await,
     );
-    let guard = lose_a_lease(&sentinels, &holder).await;
+    let guard = holder.mutex("name").expiry(EXPIRY).held().await;
+    let valid_until = std::time::Instant::now() + guard.remaining();
+    // Like a holder that is cut off, a lease puts nothing back.
+    let _lease = guard.into_lease();
+    fail_over_without_the_lease(&sentinels);
     // The replica is so young that its start would cause a pause.
     let second = other
         .mutex("name")
@@ -266,7 +270,7 @@ async fn without_the_guard_a_failover_gives_the_lock_to_two_clients() {
         .held()
         .await;
     assert!(
-        guard.is_valid() && second.is_valid(),
+        std::time::Instant::now() < valid_until && second.is_valid(),
         "this test no longer shows what the guard is for"
     );
 }

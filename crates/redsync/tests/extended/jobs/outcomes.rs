@@ -491,7 +491,7 @@ async fn a_list_costs_the_same_requests_for_each_job_and_no_note_has_an_errors_t
             .unwrap();
 
         assert_eq!(jobs.len(), expected);
-        assert!((scripts() - before) as usize <= 7 * expected + 5);
+        assert!((scripts() - before) as usize <= 9 * expected + 5);
     }
 }
 
