@@ -3,11 +3,12 @@
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
 
-use redsync_testkit::{RedisServer, ms, wait_until};
+use redsync_testkit::{RedisServer, wait_until};
 use rustix::process::Signal;
 
 use crate::support::{Machine, Running, SOON, finish};
 use crate::terminal::Terminal;
+use crate::termination::wait_until_redsync_listens_for_keys;
 
 /// A master and a worker, each of which records its signals. The master ends at QUIT, the worker at
 /// TERM.
@@ -137,9 +138,12 @@ fn the_interrupt_key_ends_a_loop_of_bash() {
     let machine = Machine::new();
     let _holder = machine.hold("taken");
     let mut loops = vec![
-        ("job -c 'echo runs; exec sleep 60'", "runs"),
         (
-            "job -c 'trap \"trap \\\"\\\" INT; sleep 0.3; trap - INT; kill -INT $$\" INT; echo runs; while :; do sleep 0.05; done'",
+            "job -c 'echo $PPID > redsync; echo runs; exec sleep 60'",
+            "runs",
+        ),
+        (
+            "job -c 'trap \"trap \\\"\\\" INT; sleep 0.3; trap - INT; kill -INT $$\" INT; echo $PPID > redsync; echo runs; while :; do sleep 0.05; done'",
             "runs",
         ),
     ];
@@ -161,8 +165,9 @@ fn the_interrupt_key_ends_a_loop_of_bash() {
         .unwrap();
         let mut terminal = Terminal::start(&machine, "exec bash loop");
         terminal.wait_for(sign);
-        // Until the command has the terminal, macOS cannot tell the key from kill(2).
-        std::thread::sleep(ms(200));
+        if words.contains("$PPID") {
+            wait_until_redsync_listens_for_keys(&machine.wait_for_file("redsync"));
+        }
         terminal.press("\u{3}");
         assert_eq!(
             terminal.status().signal(),

@@ -218,7 +218,7 @@ fn wait_until_the_watchdog_has_scanned(server: &RedisServer, name: &str) {
 }
 
 /// The listener starts a moment after the command, and the manual names that as a limit.
-fn wait_until_redsync_listens_for_keys(redsync: &str) {
+pub(crate) fn wait_until_redsync_listens_for_keys(redsync: &str) {
     wait_until("the listener waits for a key", SOON, || {
         let mut children = children_of(redsync.parse().unwrap()).into_iter();
         children.any(|(pid, line)| {
