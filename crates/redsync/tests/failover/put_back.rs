@@ -331,3 +331,30 @@ fn waiters_write_no_key_during_the_pause_and_keep_their_order() {
         assert_eq!(order.into_inner().unwrap(), [0, 1, 2]);
     });
 }
+
+#[test]
+fn waiters_with_fences_keep_their_order_although_a_later_one_ends_its_pause_sooner() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        // The last one connects first, so that a slow machine cannot end its pause sooner still.
+        let mut clients = Vec::new();
+        for number in [2, 1, 0] {
+            let builder = network.builder().urls(Network::remote_url(&server));
+            let redsync = builder.build().unwrap();
+            redsync.inspect("name").await.unwrap();
+            clients.push((number, redsync));
+        }
+        let order = std::sync::Mutex::new(Vec::new());
+        let call = async |(number, redsync): (u64, Redsync)| {
+            sleep(secs(number)).await;
+            let mutex = redsync.mutex("name").expiry(ms(50_000 - 90 * number));
+            let _guard = mutex.fenced().lock().await.unwrap();
+            order.lock().unwrap().push(number);
+            sleep(secs(10)).await;
+        };
+
+        join_all(clients.into_iter().map(call)).await;
+
+        assert_eq!(order.into_inner().unwrap(), [0, 1, 2]);
+    });
+}

@@ -42,6 +42,8 @@ pub(crate) struct ServerInfo {
     /// The latest possible start of the server. The runtime's clock stops during suspend, which
     /// only makes the server look younger.
     started: Option<TimerInstant>,
+    /// The start as all clients find it that connect after the server's first second.
+    agreed_start: Option<TimerInstant>,
     /// When the client first saw that this server had replaced another, or had been promoted.
     took_over_at: Option<TimerInstant>,
     pub(crate) replicas: usize,
@@ -81,6 +83,11 @@ impl ServerInfo {
         // Zeros mean that there was none.
         let former = field(replication, "master_replid2").unwrap_or_default();
         let product = Product::from_info(server);
+        let agreed_start = age_of_first_second(server).map(|age| {
+            (now + SECOND)
+                .checked_sub(age)
+                .unwrap_or_else(|| earliest(now))
+        });
         Some(Self {
             product,
             run_id: field(server, "run_id").unwrap_or_default().to_owned(),
@@ -97,12 +104,8 @@ impl ServerInfo {
             eviction_policy: risky_settings::eviction_policy(memory),
             has_lax_scripts: product.has_lax_scripts(server),
             has_former_history: former.bytes().any(|digit| digit != b'0'),
-            // SAFETY RULE (protocol §10): the uptime is rounded down. The server counts both its
-            // start and the time in whole seconds, so its uptime may be up to one second too long.
-            started: parse_uptime(server).map(|uptime| {
-                now.checked_sub(uptime.saturating_sub(Duration::from_secs(1)))
-                    .unwrap_or_else(|| earliest(now))
-            }),
+            started: agreed_start.map(|start| start.min(now)),
+            agreed_start,
             took_over_at: None,
             needs_replicas: field(replication, "min_slaves_good_slaves").is_some(),
             replicas: replica_count(replication),
@@ -227,6 +230,13 @@ impl ServerInfo {
 
     pub(crate) const fn started(&self) -> Option<TimerInstant> {
         self.started
+    }
+
+    /// Returns how much sooner than other clients' this one's pause ends, because it met the server in its first second.
+    pub(crate) fn head_start(&self) -> Duration {
+        self.agreed_start
+            .zip(self.started)
+            .map_or_default(|(agreed, own)| agreed - own)
     }
 
     pub(crate) const fn took_over_at(&self) -> Option<TimerInstant> {
@@ -462,6 +472,24 @@ pub(crate) fn parse_uptime(server: &str) -> Option<Duration> {
     (seconds < THIRTY_YEARS).then(|| Duration::from_secs(seconds))
 }
 
+/// Returns how long ago the second began in which the server started.
+///
+/// SAFETY RULE (protocol §10): the uptime is a difference of whole seconds on the server's clock, so the
+/// server may have started at the end of that second. Redis takes its uptime and its time from one
+/// reading. With the fraction of that time, all clients find the same start, and their pauses end together.
+pub(crate) fn age_of_first_second(server: &str) -> Option<Duration> {
+    let uptime = parse_uptime(server)?;
+    let micros = field(server, "server_time_usec")
+        .filter(|_| Product::from_info(server).has_code_of_redis())
+        .and_then(|micros| micros.parse::<u64>().ok());
+    Some(match micros {
+        Some(micros) => uptime + Duration::from_micros(micros % 1_000_000),
+        None => uptime.max(SECOND),
+    })
+}
+
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+
 /// Two readings of one server's start time differ by less than this: the server counts in whole
 /// seconds, and its reply takes time.
 const SAME_START: Duration = Duration::from_secs(3);
@@ -519,8 +547,6 @@ mod tests {
     use super::super::ledger::Scope;
     use super::*;
 
-    const SECOND: Duration = Duration::from_secs(1);
-
     fn server_info(run_id: &str, uptime: u64, role: &str, now: TimerInstant) -> ServerInfo {
         let server = format!("# Server\r\nrun_id:{run_id}\r\nuptime_in_seconds:{uptime}\r\n");
         let replication = format!("role:{role}\r\nmaster_replid:0123\r\n");
@@ -550,6 +576,22 @@ mod tests {
             server_info("a", 10, "master", now).age(now + SECOND / 2),
             9 * SECOND + SECOND / 2
         );
+    }
+
+    #[test]
+    fn clients_that_connect_at_different_times_find_the_same_start() {
+        let first = now();
+        // The server has started between 0 and 1 s on its clock.
+        for millis in [300, 1_000, 1_700, 2_400, 3_100, 9_999] {
+            let (seconds, micros) = (millis / 1_000, 1_800_000_000_000_000 + millis * 1_000);
+            let server = format!("uptime_in_seconds:{seconds}\nserver_time_usec:{micros}\n");
+            let answers = [server, String::new(), String::new()];
+            let info = ServerInfo::read(&answers, first + Duration::from_millis(millis));
+            let start = info
+                .as_ref()
+                .and_then(|it| Some(it.started()? + it.head_start()));
+            assert_eq!(start, Some(first + SECOND), "{millis}");
+        }
     }
 
     #[test]

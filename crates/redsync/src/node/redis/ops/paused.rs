@@ -3,6 +3,7 @@
 //!
 //! The node decides this, because the request itself may be what reconnects and finds the restart.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::eval::run_script;
@@ -14,7 +15,7 @@ use crate::node::redis::wire::Command;
 use crate::node::watch::{PUT_BACK_TIME, vacancy};
 use crate::node::{Claim, Entered, Holder, Look, NodeFault, Place, Placed, Purpose};
 use crate::protocol::timetable::CLOCK_MARGIN;
-use crate::protocol::{LockName, Token};
+use crate::protocol::{LockName, Pause, Token, Uptime};
 
 /// Returns for how long the connected server's pause still holds `claim` back, if it does.
 #[inline]
@@ -68,7 +69,9 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
     let left = claims.iter().map(|claim| held_back_for(route, claim)).min();
     let Some(left) = left.flatten() else {
         return if claims.iter().any(|claim| claim.purpose == Purpose::Rejoin) {
-            Entry::WithoutGrant(PUT_BACK_TIME / 4, PUT_BACK_TIME)
+            Entry::WithoutGrant(ASK_AGAIN, PUT_BACK_TIME)
+        } else if let Some(left) = claims.iter().map(|it| settling(route, it)).min().flatten() {
+            Entry::WithoutGrant(left + CLOCK_MARGIN, left)
         } else {
             Entry::Usual
         };
@@ -85,6 +88,27 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
     }
     Entry::WithoutGrant(left + CLOCK_MARGIN, left)
 }
+
+/// Returns for how long a waiter with a fence still asks for no grant, although the pause is over.
+///
+/// A pushed grant has no valid fence if the waiter's last request was sent in the pause, so that waiter would
+/// lose its turn. Each one therefore renews its entry once after the pause, before any asks for the lease.
+fn settling(route: &Route, claim: &Claim) -> Option<Duration> {
+    if claim.purpose != Purpose::Requeue || claim.fence.is_none() {
+        return None;
+    }
+    let server = route.single()?;
+    let Pause::Over(Reverse(ago)) = claim
+        .pause_rule?
+        .pause(server.server_run(), Uptime::Unbroken)
+    else {
+        return None;
+    };
+    (server.known_info()?.head_start() + ASK_AGAIN).checked_sub(ago)
+}
+
+/// When a waiter that has asked for no grant asks again.
+const ASK_AGAIN: Duration = Duration::from_millis(250);
 
 /// Implements [`Node::inspect`](crate::node::Node::inspect).
 pub(crate) async fn inspect(route: &Route, name: &LockName) -> Result<Look, NodeFault> {

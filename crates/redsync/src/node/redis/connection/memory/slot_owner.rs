@@ -14,7 +14,7 @@ use super::epoch::parse_setting;
 use super::predecessor::parse_incarnation;
 use crate::clock::node::TimerInstant;
 use crate::node::redis::connection::open::Connection;
-use crate::node::redis::dialect::info::{ServerInfo, field, parse_uptime};
+use crate::node::redis::dialect::info::{SECOND, ServerInfo, age_of_first_second, field};
 use crate::node::redis::dialect::keys::marker_in_slot;
 use crate::node::redis::wire::{Command, Value};
 use crate::protocol::resharding::{Owner, Primary};
@@ -22,17 +22,13 @@ use crate::protocol::resharding::{Owner, Primary};
 /// Reads a primary's `INFO`. For a member of a cluster, [`add_hidden_promotions`] completes it.
 pub(crate) fn parse_owner(info: &str) -> Option<Owner<Arc<str>>> {
     field(info, "role").filter(|role| *role == "master")?;
-    // The server reports its uptime as a difference of whole seconds on its clock. For a lower bound,
-    // assume that it started at the very end of the first of them.
-    let fraction = field(info, "server_time_usec").and_then(|micros| micros.parse::<u64>().ok());
-    let fraction = Duration::from_micros(fraction.unwrap_or(0) % 1_000_000);
     Some(Owner {
         primary: Primary {
             run: field(info, "run_id")?.into(),
             history: field(info, "master_replid")?.into(),
         },
         shows_promotion: field(info, "master_replid2") != Some(&"0".repeat(40)),
-        uptime: (parse_uptime(info).unwrap_or_default() + fraction).saturating_sub(SECOND),
+        uptime: age_of_first_second(info).map_or_default(|age| age.saturating_sub(SECOND)),
         backlog_ttl: NEVER_FREED,
     })
 }
@@ -147,8 +143,6 @@ fn parse_number(text: &[u8]) -> Option<u64> {
 /// rules out none.
 const NEVER_FREED: Duration = Duration::MAX;
 const PERHAPS_JUST_FREED: Duration = Duration::ZERO;
-
-const SECOND: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
 mod tests {
