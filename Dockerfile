@@ -12,6 +12,7 @@ FROM rust:1-alpine AS program
 RUN apk add --no-cache ca-certificates musl-dev
 WORKDIR /source
 COPY . .
+RUN rustup toolchain install --profile minimal "$(scripts/rust-version)" && rustup default "$(scripts/rust-version)"
 # The commit that `redsync --version` shows. It is optional.
 ARG GIT_COMMIT=""
 RUN cargo build --locked --profile dist -p redsync-cli \

@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
         with:
           components: rustfmt, clippy
           targets: wasm32-unknown-unknown
@@ -37,7 +37,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
       - uses: Swatinem/rust-cache@v2
       # Under `unshare --map-root-user`, even root cannot enter another user's home of mode 0750.
       - run: chmod o+x "$HOME"
@@ -52,7 +52,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
       - uses: Swatinem/rust-cache@v2
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run previous-release
 
@@ -64,7 +64,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           fetch-depth: 0
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-semver-checks
@@ -76,8 +76,17 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
       - uses: Swatinem/rust-cache@v2
+      - uses: actions/setup-go@v6
+        with:
+          go-version-file: testing/interop/go/go.mod
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: testing/interop/node/package.json
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       # For Kvrocks and Valkey.
       - uses: mamba-org/setup-micromamba@v3
         with:
@@ -90,7 +99,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
       - uses: Swatinem/rust-cache@v2
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash .ci/run cost
 
@@ -100,7 +109,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
         with:
           components: rustfmt, clippy
       - uses: Swatinem/rust-cache@v2
@@ -116,7 +125,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
       - uses: Swatinem/rust-cache@v2
       - run: sudo --preserve-env=HOME,CARGO_HOME,RUSTUP_HOME,CI env "PATH=$PATH" bash scripts/soak
 
@@ -126,7 +135,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
       - uses: Swatinem/rust-cache@v2
       - run: scripts/test
       - run: scripts/test --extended
@@ -137,7 +146,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
       - uses: Swatinem/rust-cache@v2
       - run: cargo build --locked
       - run: cargo build --locked -p redsync-lock --all-features
@@ -151,7 +160,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
         with:
           targets: x86_64-pc-windows-gnu, aarch64-unknown-linux-gnu, x86_64-unknown-linux-musl
       - uses: Swatinem/rust-cache@v2
@@ -172,7 +181,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
         with:
           targets: x86_64-unknown-linux-musl
       - uses: Swatinem/rust-cache@v2

@@ -34,7 +34,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
         with:
           targets: ${{ matrix.machine }}-unknown-linux-musl
       - run: sudo apt-get update -q && sudo apt-get install -y -q buildah groff-base musl-tools python3-venv redis-server
@@ -58,7 +58,7 @@ jobs:
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
-      - uses: dtolnay/rust-toolchain@1.100.1
+      - uses: ./.github/rust
       - name: Build the tarball, and take a lock with its program
         run: |
           tarball=$(scripts/package)
