@@ -6,7 +6,6 @@ mod progress;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -277,7 +276,7 @@ impl OwnTokens {
     /// Returns the latest token, in the form in which `inspection` shows it.
     fn latest_in(&self, inspection: &Inspection) -> String {
         let tokens = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let latest = tokens.back().map_or("", String::as_str);
+        let latest = tokens.back().map_or_default(String::as_str);
         let mut shown = inspection.nodes().iter().flat_map(|node| {
             let holder = node.answer.iter().flatten().map(|holder| holder.token());
             holder.chain(node.queue.iter().map(|entry| entry.token()))
@@ -456,8 +455,8 @@ impl<'a> Waiting<'a> {
             let mut outcome = tokio::select! {
                 biased;
                 outcome = self.outlast_pauses(locking) => outcome,
-                never = self.warn_of_foreign_key(report) => match never {},
-                never = self.show_progress(report) => match never {},
+                never = self.warn_of_foreign_key(report) => never,
+                never = self.show_progress(report) => never,
             };
 
             if !matches!(&outcome, Err(error) if error.kind() != ErrorKind::Taken) {
@@ -496,7 +495,7 @@ impl<'a> Waiting<'a> {
 
     /// Warns once if the client waits behind a key that is probably not a lock. That wait may never
     /// end.
-    async fn warn_of_foreign_key(&self, report: &Report) -> Infallible {
+    async fn warn_of_foreign_key(&self, report: &Report) -> ! {
         sleep(FOREIGN_KEY_DELAY).await;
 
         // With several names, a later one may be such a key.

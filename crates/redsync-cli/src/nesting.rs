@@ -26,9 +26,7 @@ pub(crate) struct Enclosing(Vec<(String, String)>);
 
 impl Enclosing {
     pub(crate) fn from_environment() -> Self {
-        let held = env::var(HELD)
-            .map(|held| Self::parse(&held))
-            .unwrap_or_default();
+        let held = env::var(HELD).map_or_default(|held| Self::parse(&held));
         let innermost = env::var(NAME).ok().zip(env::var(TOKEN).ok());
         held.with(innermost)
     }

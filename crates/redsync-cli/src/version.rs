@@ -10,9 +10,7 @@ use redsync::node::SqliteNode;
 pub(crate) fn text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let commit = option_env!("GIT_COMMIT").filter(|commit| !commit.is_empty());
-        let commit = commit
-            .map(|commit| format!("{commit}, "))
-            .unwrap_or_default();
+        let commit = commit.map_or_default(|commit| format!("{commit}, "));
         let version = env!("CARGO_PKG_VERSION");
         let target = env!("BUILD_TARGET");
         let sqlite = SqliteNode::engine_version();

@@ -175,7 +175,7 @@ impl Order {
 
     /// Returns the number of the last retry, or 0.
     pub fn retried(&self) -> u64 {
-        self.retry.map_or(0, |retry| retry.number)
+        self.retry.map_or_default(|retry| retry.number)
     }
 
     /// Returns true if the record with this `id` was removed on purpose.

@@ -35,7 +35,7 @@ pub type ScheduledRuns = [Option<ScheduledTime>; 2];
 
 impl ScheduledTime {
     /// How far a caller's clock may be ahead of a node's.
-    pub const TOLERANCE: Duration = Duration::from_secs(300);
+    pub const TOLERANCE: Duration = Duration::from_mins(5);
 
     const MAX_EARLY: Duration = Duration::from_secs(30);
 
@@ -43,7 +43,7 @@ impl ScheduledTime {
     const MIN_LEAD: Duration = Duration::from_secs(2);
 
     /// How long a record lasts after the next time.
-    const RETENTION: Duration = Duration::from_secs(30 * 24 * 3_600);
+    const RETENTION: Duration = Duration::from_hours(30 * 24);
 
     /// Returns true if a call at `now`, which is between this time and the next, is an early call
     /// for the next.

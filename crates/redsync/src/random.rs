@@ -57,6 +57,7 @@ pub use self::seeded::with_random_seed;
 #[cfg(feature = "_seeded-random")]
 mod seeded {
     use std::cell::RefCell;
+    use std::mem::DropGuard;
 
     use rand::rngs::Xoshiro256PlusPlus;
     use rand::{Rng, SeedableRng};
@@ -64,14 +65,8 @@ mod seeded {
     /// Calls `simulation`, during which this thread's random numbers follow from `seed`. Its tokens
     /// are predictable, so its clients must not share their servers with others.
     pub fn with_random_seed<T>(seed: u64, simulation: impl FnOnce() -> T) -> T {
-        struct Restore(Option<Xoshiro256PlusPlus>);
-        impl Drop for Restore {
-            fn drop(&mut self) {
-                GENERATOR.set(self.0.take());
-            }
-        }
-
-        let _restore = Restore(GENERATOR.replace(Some(Xoshiro256PlusPlus::seed_from_u64(seed))));
+        let outer = GENERATOR.replace(Some(Xoshiro256PlusPlus::seed_from_u64(seed)));
+        let _restore = DropGuard::new(outer, |outer| GENERATOR.set(outer));
         simulation()
     }
 

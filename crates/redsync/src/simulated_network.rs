@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 use std::io;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -30,17 +31,12 @@ pub fn with_network<T>(
     clock: TokioClock,
     simulation: impl FnOnce() -> T,
 ) -> T {
-    struct Remove;
-    impl Drop for Remove {
-        fn drop(&mut self) {
-            drop(NETWORK.take());
-            simulated::install(None);
-        }
-    }
-
     NETWORK.set(Some(network));
     simulated::install(Some(clock));
-    let _remove = Remove;
+    let _remove = DropGuard::new((), |()| {
+        drop(NETWORK.take());
+        simulated::install(None);
+    });
     simulation()
 }
 

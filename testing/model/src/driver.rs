@@ -150,7 +150,7 @@ impl<'a> Driver<'a> {
             *self.leases() = self.world.leases();
             self.leases().presume(None, term, now);
         }
-        let fence = self.this().fence.map_or(0, Fence::as_u64);
+        let fence = self.this().fence.map_or_default(Fence::as_u64);
         self.extend_to(fence, IfFree::Leave);
     }
 
@@ -397,7 +397,7 @@ impl<'a> Driver<'a> {
             && self.is_held()
             && !self.leases().is_granted_everywhere()
         {
-            let fence = self.this().fence.map_or(0, Fence::as_u64);
+            let fence = self.this().fence.map_or_default(Fence::as_u64);
             self.extend_to(fence, IfFree::Retake);
         }
     }

@@ -4,7 +4,6 @@
 //!
 //! Times are microseconds by the node's own clock. Tokens are numbers.
 
-use std::convert::Infallible;
 use std::mem::take;
 use std::time::Duration;
 
@@ -279,9 +278,7 @@ impl ModelNode {
     fn step<T>(
         &mut self,
         now: u64,
-        request: impl FnOnce(
-            &mut node::Step<'_, Token, NodeQueue<ClientId, Token>>,
-        ) -> Result<T, Infallible>,
+        request: impl FnOnce(&mut node::Step<'_, Token, NodeQueue<ClientId, Token>>) -> Result<T, !>,
     ) -> Step<T> {
         let is_listening = |client: &ClientId| self.listening & client.bit() != 0;
         let listens = |client: &ClientId| {
@@ -291,7 +288,7 @@ impl ModelNode {
             node::Step::new(&mut self.lock, &mut self.queue, &listens, instant(now), now);
         step.count = match self.broken {
             Some(Rule::CountersFollowTime) => {
-                |_, counter, _, _| Some(fence_of(counter.map_or(0, Fence::as_u64) + 1))
+                |_, counter, _, _| Some(fence_of(counter.map_or_default(Fence::as_u64) + 1))
             }
             Some(Rule::FirstReadersCount) => |token, counter, proposed, now| {
                 counter

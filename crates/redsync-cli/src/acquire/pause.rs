@@ -2,7 +2,6 @@
 //! the wait for a holder, and a scheduler's call should not fail because the server has just started.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use redsync::{Error, ErrorKind, NodeError, Wait};
@@ -38,7 +37,7 @@ impl Waiting<'_> {
                     Ok(locked) => return Ok(locked),
                     Err(error) => error,
                 },
-                never = self.count_free_pause(&lost), if !limit.is_zero() => match never {},
+                never = self.count_free_pause(&lost), if !limit.is_zero() => never,
             };
 
             limit = limit.min(lost.get());
@@ -62,7 +61,7 @@ impl Waiting<'_> {
     }
 
     /// Adds to `time` for how long only the pause keeps the lock from being granted.
-    async fn count_free_pause(&self, time: &Cell<Duration>) -> Infallible {
+    async fn count_free_pause(&self, time: &Cell<Duration>) -> ! {
         // The first request connects, and so finds the pause.
         sleep(MARGIN).await;
         loop {

@@ -1,7 +1,6 @@
 //! Shows the progress of a wait, in a status line or in log lines. It inspects the lock to say what
 //! the caller waits for.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
@@ -24,7 +23,7 @@ use crate::text::names;
 
 impl Waiting<'_> {
     /// Reports what the client waits for, until it is dropped.
-    pub(super) async fn show_progress(&self, report: &Report) -> Infallible {
+    pub(super) async fn show_progress(&self, report: &Report) -> ! {
         if report.quiet {
             pending().await
         } else if report.json || !io::stderr().is_terminal() {
@@ -41,7 +40,7 @@ impl Waiting<'_> {
 
     /// Writes log lines about the wait: after 5 s and then every minute, or from the start with
     /// `--verbose`. Reports restarted nodes at once, because they keep the lock from every client.
-    async fn log(&self, report: &Report) -> Infallible {
+    async fn log(&self, report: &Report) -> ! {
         let began = Instant::now();
         let guard = self.restart_guard();
         let mut has_reported_withheld = guard.is_none();
@@ -59,8 +58,7 @@ impl Waiting<'_> {
                 let (name, inspection) = self.inspect().await;
                 let token = inspection
                     .as_ref()
-                    .map(|it| self.tokens.latest_in(it))
-                    .unwrap_or_default();
+                    .map_or_default(|it| self.tokens.latest_in(it));
                 let withheld = inspection.as_ref().ok().map(|inspection| {
                     Withheld::new(self.client, inspection, guard).seen_by(&token)
                 });
@@ -70,8 +68,7 @@ impl Waiting<'_> {
                     has_reported_withheld = true;
                     let advice = self
                         .explain_long_guard()
-                        .map(|(reason, fix)| format!("{reason}; {fix}"))
-                        .unwrap_or_default();
+                        .map_or_default(|(reason, fix)| format!("{reason}; {fix}"));
                     let message = format!("waiting for lock {name:?}: {withheld}{advice}");
                     report.note("withheld", &message);
                 } else if is_due {
@@ -118,7 +115,7 @@ impl Waiting<'_> {
     }
 
     /// Shows a status line at a terminal, after `delay`. Dropping the future clears the line.
-    async fn show_status_line(&self, delay: Duration) -> Infallible {
+    async fn show_status_line(&self, delay: Duration) -> ! {
         let began = Instant::now();
         sleep(delay).await;
 
@@ -149,8 +146,7 @@ impl Waiting<'_> {
         let withheld = Withheld::new(self.client, inspection, guard).seen_by(&token);
         let position = Queue::from_inspection(inspection)
             .position(&token)
-            .map(|position| format!("{position}; "))
-            .unwrap_or_default();
+            .map_or_default(|position| format!("{position}; "));
 
         if let Some(faults) = self.blocking_faults(inspection, &withheld) {
             return match inspection.state() {

@@ -3,7 +3,6 @@
 //! The kernel closes the pipe when the program dies, so no lock outlives it. Only stdin shows that
 //! the program's work has ended, so neither a signal nor a failed renewal releases the lock.
 
-use std::convert::Infallible;
 use std::io::{self, IsTerminal, Read};
 use std::thread;
 use std::time::Duration;
@@ -83,7 +82,7 @@ pub(crate) async fn hold(
         // The program gets as much time to stop as the command of `run`.
         () = until_left(&guards, Margins::from_expiry(expiry).terminate) => Exit::Lost,
         exit = signal_at_terminal(name, signals, report) => exit,
-        never = report_risks(name, &guards, expiry) => match never {},
+        never = report_risks(name, &guards, expiry) => never,
     };
 
     if exit == Exit::Lost || !guards.is_valid() {
@@ -193,7 +192,7 @@ async fn signal_at_terminal(name: &str, signals: &mut Signals, report: &Report) 
 
 /// Prints an event when the lock is at risk, and one when a renewal ends the risk. The lock stays
 /// held if the program does not read them.
-async fn report_risks(name: &str, guards: &Guards, expiry: Duration) -> Infallible {
+async fn report_risks(name: &str, guards: &Guards, expiry: Duration) -> ! {
     loop {
         guards.at_risk().await;
         let end = guards.valid_until();

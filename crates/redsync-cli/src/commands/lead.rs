@@ -54,8 +54,7 @@ pub(crate) async fn lead(
         let term = guard
             .lease()
             .fence()
-            .map(|term| format!(" in term {term}"))
-            .unwrap_or_default();
+            .map_or_default(|term| format!(" in term {term}"));
         report.outcome(
             "leads",
             &format!("this candidate leads {:?}{term}", run.name),
@@ -187,7 +186,7 @@ struct Backoff(Duration);
 
 impl Backoff {
     const SHORTEST: Duration = Duration::from_secs(1);
-    const LONGEST: Duration = Duration::from_secs(60);
+    const LONGEST: Duration = Duration::from_mins(1);
 
     /// Returns the pause after a command that ran for `ran`.
     fn next_pause(&mut self, ran: Duration) -> Duration {

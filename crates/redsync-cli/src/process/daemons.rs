@@ -13,7 +13,6 @@
 //! signal, and the first signal ends the scans.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::future::pending;
 use std::rc::Rc;
 use std::time::Duration;
@@ -50,7 +49,7 @@ impl Daemons {
     }
 
     /// Scans for daemons until [`stop_scanning`](Self::stop_scanning). Cancel safe.
-    pub(crate) async fn scan(&mut self) -> Infallible {
+    pub(crate) async fn scan(&mut self) -> ! {
         while let Some(next) = self.next_scan {
             SystemClock.sleep_until(next).await;
 

@@ -90,10 +90,7 @@ impl DescendantScanner {
         let known = self.processes();
 
         self.record(Process::families(|| {
-            let mut roots = self
-                .living_redsync()
-                .map(Process::children)
-                .unwrap_or_default();
+            let mut roots = self.living_redsync().map_or_default(Process::children);
             // Children that are older than the watchdog belong to a program that became redsync by
             // exec(2).
             roots.retain(|child| own.is_some_and(|own| is_later(child, &own)));

@@ -218,7 +218,7 @@ impl Job {
                     self.listens_from = None;
                     continue;
                 }
-                never = self.daemons.scan() => match never {},
+                never = self.daemons.scan() => never,
             };
 
             match signal {

@@ -5,7 +5,6 @@
 //! except the command.
 
 use std::cell::Cell;
-use std::convert::Infallible;
 use std::future::pending;
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, waitid, waitpid};
@@ -42,7 +41,7 @@ impl Reaper {
     }
 
     /// Reaps every child that ends, except the command. Cancel safe.
-    pub(crate) async fn reap(&self) -> Infallible {
+    pub(crate) async fn reap(&self) -> ! {
         if let Ok(mut changes) = signal(SignalKind::child()) {
             loop {
                 self.reap_ended();

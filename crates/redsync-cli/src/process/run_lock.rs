@@ -2,7 +2,6 @@
 //! command gets SIGTERM and SIGKILL ([`Margins`]), when `--max-hold` ends, and which deadline the
 //! watchdog gets.
 
-use std::convert::Infallible;
 use std::fmt;
 use std::time::Duration;
 
@@ -81,7 +80,7 @@ impl<'a> RunLock<'a> {
     }
 
     /// Sends the watchdog the new deadline after each renewal. Never returns.
-    pub(crate) async fn update_watchdog(&self) -> Infallible {
+    pub(crate) async fn update_watchdog(&self) -> ! {
         loop {
             // With less time left, `terminate` sets the final deadline.
             if self.guards.remaining() > self.margins.terminate {

@@ -1,7 +1,6 @@
 //! Receives the signals that redsync itself receives, as async events. [`Signals`] interrupt a wait
 //! or are forwarded to the command; [`JobSignals`] drive job control.
 
-use std::convert::Infallible;
 use std::fs::File;
 use std::future::{Future, pending, poll_fn};
 use std::pin::pin;
@@ -320,12 +319,12 @@ impl StopRequests {
     pub(crate) async fn obey_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
-            never = self.obey() => match never {},
+            never = self.obey() => never,
             outcome = work => outcome,
         }
     }
 
-    async fn obey(&mut self) -> Infallible {
+    async fn obey(&mut self) -> ! {
         loop {
             next_or_never(self.0.as_mut()).await;
             // As with TSTP, the kernel ignores TTIN if no process could continue redsync.

@@ -17,7 +17,7 @@ use crate::text::secrets::masked;
 /// Returns the failure with a shell's exit code: 127 if there is no such command, 126 if it cannot
 /// be executed.
 pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure {
-    let name = command.first().map(OsString::as_os_str).unwrap_or_default();
+    let name = command.first().map_or_default(OsString::as_os_str);
     // If the user forgets --node, the "command" is the node's URL, which may contain a password.
     let program = masked(name.to_string_lossy().into_owned());
 

@@ -250,7 +250,7 @@ fn side_tasks<'a>(
     let RunLock { guards, report, .. } = *held;
     let side_tasks = FuturesUnordered::<SideTask<'a>>::new();
 
-    side_tasks.push(Box::pin(held.update_watchdog().map(|never| match never {})));
+    side_tasks.push(Box::pin(held.update_watchdog().map(|never| never)));
     if let Some(signal) = held.warn_signal {
         side_tasks.push(Box::pin(
             guards.at_risk().map(move |()| Some(Notice::AtRisk(signal))),

@@ -180,7 +180,7 @@ fn year_as_sixth_field(schedule: &str) -> Option<Finding> {
 
 /// Returns true if a scheduler that follows `schedule` could have started this call.
 fn has_time_now(schedule: &str) -> bool {
-    const MINUTE: Duration = Duration::from_secs(60);
+    const MINUTE: Duration = Duration::from_mins(1);
 
     let now = Duration::from_millis(now_in_millis());
     let times = next_times(schedule, now.saturating_sub(MINUTE), 1).unwrap_or_default();

@@ -240,7 +240,7 @@ const fn state_name(state: JobState) -> &'static str {
 }
 
 /// How late a job may start before it is overdue, unless `--grace` says otherwise.
-pub(crate) const DEFAULT_GRACE: Duration = Duration::from_secs(300);
+pub(crate) const DEFAULT_GRACE: Duration = Duration::from_mins(5);
 
 const HEADINGS: [&str; 6] = [
     "JOB",

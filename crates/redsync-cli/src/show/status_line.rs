@@ -2,7 +2,6 @@
 //! redraws it with a spinner at each tick.
 
 use std::cell::RefCell;
-use std::convert::Infallible;
 use std::time::Duration;
 use std::{env, io};
 
@@ -25,7 +24,7 @@ impl StatusLine {
     }
 
     /// Redraws the line forever.
-    pub(crate) async fn spin(&self) -> Infallible {
+    pub(crate) async fn spin(&self) -> ! {
         let mut frames = "⠁⠉⠙⠚⠒⠖⠦⠤⠴⠲⠓⠋".chars().cycle();
         loop {
             if !self.text.borrow().is_empty() && log::is_idle() {
@@ -48,7 +47,7 @@ impl Drop for StatusLine {
 /// Returns as much of `line` as certainly fits the terminal. Any non-ASCII character may take two
 /// columns.
 fn truncate_to_width(line: &str) -> String {
-    let columns = tcgetwinsize(io::stderr()).map_or(0, |size| size.ws_col);
+    let columns = tcgetwinsize(io::stderr()).map_or_default(|size| size.ws_col);
     let mut left = i32::from(if columns == 0 { 80 } else { columns });
     let fits = |c: &char| {
         left -= if c.is_ascii() { 1 } else { 2 };

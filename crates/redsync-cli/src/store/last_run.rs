@@ -75,10 +75,7 @@ impl JobMemory for CopyFile {
         let mut copy =
             MachineCopy::from_bytes(std::array::from_fn(|index| entries.as_flattened()[index]));
         // 0.3.0 may have made a later run on this machine.
-        let (began, retried) = copy
-            .run
-            .map(|run| (run.began, run.retried))
-            .unwrap_or_default();
+        let (began, retried) = copy.run.map_or_default(|run| (run.began, run.retried));
         if let Some(former) = self
             .former_run()
             .filter(|run| run.began.as_secs() > began.as_secs())

@@ -4,14 +4,16 @@
 //! `portable` serves macOS and every other Unix, which offer none of that. `scripts/as-mac` tests
 //! it on Linux.
 
-#[cfg(all(target_os = "linux", not(as_mac)))]
-mod linux;
-#[cfg(not(all(target_os = "linux", not(as_mac))))]
-mod portable;
+cfg_select! {
+    all(target_os = "linux", not(as_mac)) => {
+        mod linux;
+        pub(crate) use self::linux::*;
+    }
+    _ => {
+        mod portable;
+        pub(crate) use self::portable::*;
+    }
+}
 mod snapshot;
 
-#[cfg(all(target_os = "linux", not(as_mac)))]
-pub(crate) use self::linux::*;
-#[cfg(not(all(target_os = "linux", not(as_mac))))]
-pub(crate) use self::portable::*;
 pub(crate) use self::snapshot::{Process, State, UNKNOWN_START};

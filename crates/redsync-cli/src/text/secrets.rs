@@ -13,7 +13,7 @@ use redsync_proto::words::duration::to_halfwidth;
 pub(crate) fn masked(mut text: String) -> String {
     for argument in env::args_os().skip(1) {
         let argument = argument.to_string_lossy();
-        let value = argument.split_once('=').map_or("", |(_, value)| value);
+        let value = argument.split_once('=').map_or_default(|(_, value)| value);
 
         for suspect in [argument.as_ref(), value] {
             // A connection string, or a password that is an option of another program.

@@ -124,7 +124,7 @@ impl PauseRule {
     pub const RIVAL_TIME: Duration = Duration::from_secs(12);
 
     /// The limit of W, where that has one.
-    pub const LONGEST_WAIT: Duration = Duration::from_secs(60);
+    pub const LONGEST_WAIT: Duration = Duration::from_mins(1);
 
     /// The longest pause with that limit.
     pub const LONGEST: Duration = Self::RIVAL_TIME.saturating_add(Self::LONGEST_WAIT);

@@ -24,7 +24,7 @@ enum Kind {
 
 impl RetryDelay {
     /// The longest delay: one hour. A longer one is probably a mistake.
-    pub const MAX: Duration = Duration::from_secs(3600);
+    pub const MAX: Duration = Duration::from_hours(1);
 
     /// Creates a delay that is the same each time.
     ///

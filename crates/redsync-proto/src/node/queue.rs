@@ -3,7 +3,6 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
-use core::convert::Infallible;
 
 use super::{Entry, NodeToken, Place, Queue, QueuedWaiter};
 use crate::{Instant, Ticket, Token};
@@ -121,26 +120,26 @@ impl<C, T: NodeToken> NodeQueue<C, T> {
 
 impl<C: Clone, T: NodeToken> Queue<T> for NodeQueue<C, T> {
     type Contact = C;
-    type Error = Infallible;
+    type Error = !;
 
-    fn enter(&mut self, token: &T, waiter: QueuedWaiter<C>) -> Result<(), Infallible> {
+    fn enter(&mut self, token: &T, waiter: QueuedWaiter<C>) -> Result<(), !> {
         self.enter(token, waiter);
         Ok(())
     }
 
-    fn leave(&mut self, token: &T) -> Result<bool, Infallible> {
+    fn leave(&mut self, token: &T) -> Result<bool, !> {
         Ok(self.leave(token))
     }
 
     fn first(
         &mut self,
         is_alive: impl Fn(&T, &QueuedWaiter<C>) -> bool,
-    ) -> Result<Option<Entry<T, C>>, Infallible> {
+    ) -> Result<Option<Entry<T, C>>, !> {
         let first = self.iter().find(|(token, waiter)| is_alive(token, waiter));
         Ok(first.map(|(token, waiter)| (token.clone(), waiter.clone())))
     }
 
-    fn front(&mut self, count: usize) -> Result<Vec<Entry<T, C>>, Infallible> {
+    fn front(&mut self, count: usize) -> Result<Vec<Entry<T, C>>, !> {
         let front = self.iter().take(count);
         Ok(front
             .map(|(token, waiter)| (token.clone(), waiter.clone()))
@@ -154,7 +153,7 @@ impl<C: Clone, T: NodeToken> Queue<T> for NodeQueue<C, T> {
         }
     }
 
-    fn positions(&self, places: &[Place<T>]) -> Result<Vec<u64>, Infallible> {
+    fn positions(&self, places: &[Place<T>]) -> Result<Vec<u64>, !> {
         Ok(places
             .iter()
             .map(|place| self.position(&place.claim.token).unwrap_or_default())

@@ -185,7 +185,7 @@ pub struct Proposal {
 
 impl Proposal {
     /// How long nodes keep counters by default: 30 days.
-    pub const DEFAULT_RETENTION: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+    pub const DEFAULT_RETENTION: Duration = Duration::from_hours(30 * 24);
 
     /// Proposes `fence`, and asks nodes to keep the counter for `retention`.
     pub const fn new(fence: Fence, retention: Duration) -> Self {

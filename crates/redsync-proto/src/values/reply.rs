@@ -161,7 +161,7 @@ impl Holder {
 
         let lasts_long = match self.time_left {
             TimeLeft::Forever => return true,
-            TimeLeft::For(left) => left > Duration::from_secs(60),
+            TimeLeft::For(left) => left > Duration::from_mins(1),
             TimeLeft::Unknown => false,
         };
         if self.has_redsync_token() || self.is_binary_token {

@@ -338,7 +338,7 @@ impl Inspection {
     /// Returns how many clients wait in the queue.
     pub fn waiting(&self) -> u64 {
         self.node_with_longest_queue()
-            .map_or(0, |node| node.waiting)
+            .map_or_default(|node| node.waiting)
     }
 
     fn node_with_longest_queue(&self) -> Option<&NodeReport> {

@@ -29,7 +29,6 @@ mod lock_all;
 mod reentrant;
 mod semaphore;
 
-use std::convert::Infallible;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -623,7 +622,7 @@ impl RuntimeThread {
     }
 
     /// Returns a flag that the thread sets when `signal` completes, and the task that does so.
-    fn stop_after(&self, signal: impl Future + Send + 'static) -> (Stop, JoinSet<Infallible>) {
+    fn stop_after(&self, signal: impl Future + Send + 'static) -> (Stop, JoinSet<!>) {
         let (stop, relay) = Stop::after(signal);
         let mut task = JoinSet::new();
         task.spawn_on(relay, &self.handle);

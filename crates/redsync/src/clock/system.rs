@@ -31,7 +31,7 @@ impl Clock for SystemClock {
     )]
     fn wall_micros(&self) -> u64 {
         let since = std::time::SystemTime::now().duration_since(std::time::SystemTime::UNIX_EPOCH);
-        since.map_or(0, |since| {
+        since.map_or_default(|since| {
             let micros = since.as_secs().saturating_mul(1_000_000);
             micros.saturating_add(since.subsec_micros().into())
         })

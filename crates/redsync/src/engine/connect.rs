@@ -159,7 +159,7 @@ impl Engine {
 
         timeouts
             .get(self.quorum.majority() - 1)
-            .map_or(Duration::ZERO, |timeout| settings.timeout().min(*timeout))
+            .map_or_default(|timeout| settings.timeout().min(*timeout))
     }
 
     /// Connects for an attempt, if necessary. Returns true if the attempt reuses older connections,

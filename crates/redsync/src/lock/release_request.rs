@@ -35,7 +35,7 @@ impl fmt::Display for ReleaseRequest {
 }
 
 /// How long a request lasts, so that a holder that starts polling later still finds it.
-pub(crate) const REQUEST_EXPIRY: Duration = Duration::from_secs(60);
+pub(crate) const REQUEST_EXPIRY: Duration = Duration::from_mins(1);
 
 /// How often a holder polls for a request.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

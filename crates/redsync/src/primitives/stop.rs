@@ -3,7 +3,6 @@
 //! The signal is a future, which only one task can await. A relay awaits it and sets a watch
 //! channel, which any number of clones can observe.
 
-use std::convert::Infallible;
 use std::future::pending;
 
 use tokio::sync::watch;
@@ -15,7 +14,7 @@ pub(crate) struct Stop(Option<watch::Receiver<bool>>);
 impl Stop {
     /// Returns the flag, and the future that sets it when `signal` completes. That future never
     /// ends.
-    pub(crate) fn after(signal: impl Future) -> (Self, impl Future<Output = Infallible>) {
+    pub(crate) fn after(signal: impl Future) -> (Self, impl Future<Output = !>) {
         let (sender, flag) = watch::channel(false);
         let relay = async move {
             drop(signal.await);

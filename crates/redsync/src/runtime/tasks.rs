@@ -235,7 +235,7 @@ impl Batches {
     fn take(&self, runtime: runtime::Id) -> Vec<BatchedTask> {
         let mut batches = self.tasks.lock();
         let at = batches.iter().position(|(other, _)| *other == runtime);
-        at.map(|at| batches.swap_remove(at).1).unwrap_or_default()
+        at.map_or_default(|at| batches.swap_remove(at).1)
     }
 }
 
@@ -260,8 +260,7 @@ impl Batch {
         let tasks = self
             .batches
             .take()
-            .map(|batches| batches.take(self.runtime))
-            .unwrap_or_default();
+            .map_or_default(|batches| batches.take(self.runtime));
 
         // Most tasks end at their first poll. Tokio's budget would make them look pending after the
         // first hundred.

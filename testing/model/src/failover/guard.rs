@@ -30,7 +30,7 @@ impl Deployment {
             longest: 0,
         });
         if !self.keeps(Rule::OneCeilingForAll) {
-            let seen = it.keys.marker.map_or(0, |marker| marker.longest);
+            let seen = it.keys.marker.map_or_default(|marker| marker.longest);
             marker.longest = seen.max(self.expiries[client]);
         }
         if it.keys.marker != Some(marker) {

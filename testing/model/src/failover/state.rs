@@ -264,7 +264,7 @@ impl Predecessor {
         let observed = &mut self.observed;
         observed.grow_older(TICK);
         observed.unseen = observed.unseen.min(ticks(expiry + deployment.cut_off - 1));
-        let max_age = ticks(deployment.sentinel_reply_ttl.map_or(0, |ttl| ttl + 1));
+        let max_age = ticks(deployment.sentinel_reply_ttl.map_or_default(|ttl| ttl + 1));
         for age in observed.demoted.iter_mut().chain(&mut observed.replaced) {
             *age = max_age.min(*age);
         }

@@ -528,7 +528,7 @@ impl Deployment {
         state.servers[former].role = Role::CutOff(self.cut_off + 1);
         state.servers[server].role = Role::Primary;
         if self.remembers_former_primary && self.is_planned {
-            state.servers[former].named = self.sentinel_reply_ttl.map_or(0, |ttl| ttl + 1);
+            state.servers[former].named = self.sentinel_reply_ttl.map_or_default(|ttl| ttl + 1);
         }
     }
 

@@ -20,7 +20,7 @@ fn happened(before: &State, step: Step, after: &State) -> String {
     let server_of = |client: usize| {
         before.clients[client]
             .connection
-            .map_or(0, |connection| connection.server + 1)
+            .map_or_default(|connection| connection.server + 1)
     };
     let request = |client: usize| after.clients[client].request;
     match step {
@@ -28,7 +28,7 @@ fn happened(before: &State, step: Step, after: &State) -> String {
         Step::Connect { client, server } => {
             let age = after.clients[client]
                 .connection
-                .map_or(0, |connection| connection.marker.age);
+                .map_or_default(|connection| connection.marker.age);
             format!(
                 "{} connects to server {}; the marker is {age} ticks old",
                 name(client),
@@ -86,9 +86,8 @@ fn happened(before: &State, step: Step, after: &State) -> String {
             before.primary() + 1
         ),
         Step::Release { client, next } => {
-            let next = next.map_or(String::new(), |next| {
-                format!(", and the server grants it to {}", name(next))
-            });
+            let next =
+                next.map_or_default(|next| format!(", and the server grants it to {}", name(next)));
             format!("{} releases its lease{next}", name(client))
         }
         Step::CatchUp { replica, with } => {

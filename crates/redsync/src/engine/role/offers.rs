@@ -258,9 +258,7 @@ impl Offers {
     pub(crate) fn time_step(&self) -> Duration {
         let engine = &self.waiters.engine;
         let mut all: Vec<_> = engine.latencies.iter().map(|it| it.round_trip()).collect();
-        let dispatcher = self
-            .dispatcher()
-            .map_or(Duration::ZERO, |(index, _)| all[index]);
+        let dispatcher = self.dispatcher().map_or_default(|(index, _)| all[index]);
         all.sort_unstable();
 
         match all[engine.quorum.majority() - 1].max(dispatcher) {

@@ -300,7 +300,7 @@ fn pushes() {
                 ..
             } = &grant;
             let round = round.as_u32();
-            let fence = fence.map_or(0, Fence::as_u64);
+            let fence = fence.map_or_default(Fence::as_u64);
             let length = token.as_str().len();
             let again = deliver(format!("{round}:{fence}:{length}:{token}{name}").as_bytes());
             assert_eq!(again, Some(grant));

@@ -128,9 +128,7 @@ impl RedisNode {
     #[doc(hidden)]
     #[must_use]
     pub fn password_files(url: &str) -> Vec<std::path::PathBuf> {
-        crate::node::url::read(url)
-            .map(|url| address::password_files(&url))
-            .unwrap_or_default()
+        crate::node::url::read(url).map_or_default(|url| address::password_files(&url))
     }
 
     /// Returns true if the server was a replica when the node last connected. Only the `redsync`

@@ -40,7 +40,7 @@ pub(super) fn parse_url(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl
     let Some(mode) = parameters.strip_prefix("mode=") else {
         return refuse("the only parameter of sqlite:// is mode, as in ?mode=0660");
     };
-    let mode = match mode.strip_prefix('0').unwrap_or(mode) {
+    let mode = match mode.trim_prefix('0') {
         "600" => 0o600,
         "660" => 0o660,
         "666" => 0o666,

@@ -179,7 +179,7 @@ fn showable_part<'a>(scheme: &str, rest: &'a str) -> Option<&'a str> {
     }
 
     let (authority, path) = address.split_once('/').unwrap_or((address, ""));
-    let hosts_start = authority.rfind('@').map_or(0, |at| at + 1);
+    let hosts_start = authority.rfind('@').map_or_default(|at| at + 1);
     let (name, database) = if kind == Kind::Sentinels {
         path.split_once('/').unwrap_or((path, ""))
     } else {
@@ -198,7 +198,7 @@ fn showable_part<'a>(scheme: &str, rest: &'a str) -> Option<&'a str> {
 
 /// True for `name=value`. An `@` may end a password that began before the parameters.
 fn is_parameter(text: &str) -> bool {
-    let name = text.split_once('=').map_or("", |(name, _)| name);
+    let name = text.split_once('=').map_or_default(|(name, _)| name);
     !name.is_empty()
         && !text.contains('@')
         && name

@@ -84,7 +84,7 @@ impl Setting {
     /// Returns the canonical spelling of `value`. The error says which values are allowed.
     fn normalize(self, value: &str) -> Result<String, Message> {
         let word = value.to_ascii_lowercase();
-        Ok(match (self, word.strip_prefix("cert_").unwrap_or(&word)) {
+        Ok(match (self, word.trim_prefix("cert_")) {
             (Self::Database, _) => value
                 .parse::<u32>()
                 .map_err(|_| "must be a database number")?

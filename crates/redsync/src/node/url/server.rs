@@ -471,7 +471,7 @@ impl Host {
         } else {
             DEFAULT_PORT
         };
-        let written = text.strip_suffix(':').unwrap_or(text);
+        let written = text.trim_suffix(':');
         let (name, port) = match written.rsplit_once(':').filter(|_| !written.ends_with(']')) {
             Some((name, port)) => (name, port.parse().ok().filter(|_| is_number(port))),
             None => (written, Some(default_port)),
@@ -518,7 +518,7 @@ fn split_fragment(text: &str, kind: Kind) -> (&str, Option<Fragment<'_>>) {
     let address = rest.split('?').next().unwrap_or_default();
     let path = address
         .split_once('/')
-        .map_or("", |(_, path)| path.trim_end_matches('/'));
+        .map_or_default(|(_, path)| path.trim_end_matches('/'));
 
     match kind {
         Kind::Sentinels if is_number(path) && is_host_name(fragment) => {

@@ -4,7 +4,7 @@
 /// True if `text` contains `$NAME`, `$(NAME)`, `${NAME}` or a template's `{{`.
 pub(crate) fn has_variable(text: &str) -> bool {
     let begins_name = |rest: &str| {
-        let rest = rest.strip_prefix(['(', '{']).unwrap_or(rest);
+        let rest = rest.trim_prefix(['(', '{']);
         rest.starts_with(|letter: char| letter.is_ascii_alphabetic() || letter == '_')
     };
     text.contains("{{") || text.split('$').skip(1).any(begins_name)

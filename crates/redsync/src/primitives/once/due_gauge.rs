@@ -1,7 +1,6 @@
 //! Keeps the metric that says when a repeated job is *due*: its first scheduled time without a
 //! success. An alert fires if that time is long past. While it is behind, the loop also watches for a retry.
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -80,7 +79,7 @@ impl DueGauge {
 
     /// Polls with backoff until another machine's run has ended, and updates the gauge. The caller
     /// drops this at the next scheduled time.
-    pub(super) async fn follow_outcome(&self) -> Infallible {
+    pub(super) async fn follow_outcome(&self) -> ! {
         let mutex = &self.job.mutex;
         let clock = &mutex.redsync.engine.clock;
 

@@ -113,7 +113,7 @@ impl Start<'_> {
             Some(probe) => Some(probe),
             None => records.probe(self.due, for_replicas).await?,
         };
-        let lag = probe.map_or(Duration::ZERO, |probe| probe.took);
+        let lag = probe.map_or_default(|probe| probe.took);
         let spare = engine.time_until(Some(for_replicas));
         let spare = spare.clamp(records.least_for_replicas(), REPLICATION_TIME);
 

@@ -18,7 +18,7 @@ impl JobNotes {
     /// Returns the first time after `plan` that is not called off.
     pub(super) fn next_after(&self, plan: ScheduledTime) -> u64 {
         let order = self.order.order.for_schedule(plan.schedule);
-        let skipped = order.skip.map_or(0, |skip| skip.value.until);
+        let skipped = order.skip.map_or_default(|skip| skip.value.until);
         if order.end().max(skipped) <= plan.until {
             return plan.until;
         }

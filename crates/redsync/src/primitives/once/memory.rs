@@ -27,7 +27,7 @@ pub trait JobMemory: Debug + Send + Sync + 'static {
 impl RunRecords {
     pub(super) fn load_copy(&self) -> MachineCopy {
         let bytes = self.memory.as_ref().map(|memory| memory.load());
-        bytes.map(MachineCopy::from_bytes).unwrap_or_default()
+        bytes.map_or_default(MachineCopy::from_bytes)
     }
 
     /// Copies what a call has learnt.

@@ -276,7 +276,7 @@ impl RunRecords {
 
     /// Returns the order that the caller's turn rests on.
     pub(super) fn order(&self) -> Order {
-        self.basis.as_ref().map(|it| it.order).unwrap_or_default()
+        self.basis.as_ref().map_or_default(|it| it.order)
     }
 
     /// Returns how long until this machine's wall clock shows `time`.

@@ -297,7 +297,7 @@ pub(super) async fn write_record(
             if early.is_some() {
                 return Err(recorded_by_another());
             }
-            let latest = ScheduledTime::latest(valid).map_or(0, |(index, _)| index);
+            let latest = ScheduledTime::latest(valid).map_or_default(|(index, _)| index);
             return Ok(names[latest].clone());
         };
 

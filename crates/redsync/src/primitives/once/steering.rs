@@ -446,7 +446,7 @@ impl<'a> Steered<'a> {
 }
 
 /// The longest pause, which is also the longest period.
-const LONGEST: Duration = Duration::from_secs(1_000 * 24 * 3_600);
+const LONGEST: Duration = Duration::from_hours(1000 * 24);
 
 /// A server's uptime is in whole seconds, the client takes one more off, and the order takes a moment.
 const UPTIME_ROUNDING: Duration = Duration::from_secs(3);

@@ -118,7 +118,7 @@ impl Access {
             let running = pin!(unless_lost(scope.lost(), LostSignal::check, inside));
 
             // A nested call's scope records its cancellation.
-            let guards = scope.guard().map(slice::from_ref).unwrap_or_default();
+            let guards = scope.guard().map_or_default(slice::from_ref);
             track_suspension(guards, pin!(track_cancellation(guards, running))).await
         };
         let output = output

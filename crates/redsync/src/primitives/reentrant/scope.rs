@@ -12,6 +12,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::mem::DropGuard;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker};
@@ -141,16 +142,8 @@ impl Scope {
 
     /// Calls `work` with this scope on the stack.
     fn enter<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
-        struct PopOnDrop;
-
-        impl Drop for PopOnDrop {
-            fn drop(&mut self) {
-                STACK.with_borrow_mut(Vec::pop);
-            }
-        }
-
         STACK.with_borrow_mut(|stack| stack.push((Caller::current(), Arc::clone(self))));
-        let _pop = PopOnDrop;
+        let _pop = DropGuard::new((), |()| drop(STACK.with_borrow_mut(Vec::pop)));
         work()
     }
 

@@ -4,7 +4,6 @@
 //! when their owner needs a poll, and a waiter warns if that lasts for an expiry.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -80,7 +79,7 @@ impl Turns {
         tokio::select! {
             biased;
             () = waiting => {}
-            never = self.warn_of_stall() => match never {},
+            never = self.warn_of_stall() => never,
         }
     }
 
@@ -114,7 +113,7 @@ impl Turns {
         }
     }
 
-    async fn warn_of_stall(&self) -> Infallible {
+    async fn warn_of_stall(&self) -> ! {
         let (clock, expiry) = (&self.lock.engine.clock, self.lock.expiry().as_duration());
         let progress = || *self.progress.lock();
         loop {

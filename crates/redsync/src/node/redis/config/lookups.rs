@@ -4,6 +4,7 @@
 //! down answers after 5 s, although the Redis server is healthy.
 
 use std::io;
+use std::mem::DropGuard;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -51,7 +52,7 @@ impl Lookups {
     pub(crate) async fn wait_for<T>(lookup: impl Future<Output = T>) -> T {
         let _pending = CURRENT.try_with(|lookups| {
             lookups.0.pending.fetch_add(1, Relaxed);
-            Pending(lookups.clone())
+            DropGuard::new(lookups.clone(), |it| _ = it.0.pending.fetch_sub(1, Relaxed))
         });
         lookup.await
     }
@@ -136,14 +137,6 @@ impl Lookups {
         } else {
             Duration::ZERO
         }
-    }
-}
-
-struct Pending(Lookups);
-
-impl Drop for Pending {
-    fn drop(&mut self) {
-        (self.0).0.pending.fetch_sub(1, Relaxed);
     }
 }
 

@@ -110,7 +110,7 @@ pub(super) struct Greeted {
 impl Greeted {
     /// Empty if the server hides it.
     pub(super) fn run_id(&self) -> &str {
-        self.server_info.as_ref().map_or("", ServerInfo::run_id)
+        self.server_info.as_ref().map_or_default(ServerInfo::run_id)
     }
 }
 

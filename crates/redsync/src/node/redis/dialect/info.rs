@@ -298,7 +298,7 @@ impl ServerInfo {
     pub(crate) fn slaveof_calls(&self) -> u64 {
         self.command_counts
             .as_ref()
-            .map_or(0, |it| it.role_changes[1])
+            .map_or_default(|it| it.role_changes[1])
     }
 
     /// Returns true if the server reports its run id, replication id and uptime, as Redis and

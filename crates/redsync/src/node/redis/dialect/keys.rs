@@ -96,7 +96,7 @@ pub fn fence_key(name: &LockName) -> String {
 pub(crate) fn spread(name: &LockName, count: usize) -> Vec<String> {
     // The keys of a semaphore have its name in braces.
     let name = name.as_str();
-    let name = name.strip_prefix('{').unwrap_or(name);
+    let name = name.trim_prefix('{');
     let prefix = name.split(['{', '}']).next().unwrap_or_default();
     let own = rand::random::<u64>();
 

@@ -10,4 +10,4 @@ pub(crate) fn next_pause(pause: Duration) -> Duration {
     (pause * 2).clamp(FIRST_PAUSE, MAX_PAUSE)
 }
 
-const MAX_PAUSE: Duration = Duration::from_secs(600);
+const MAX_PAUSE: Duration = Duration::from_mins(10);

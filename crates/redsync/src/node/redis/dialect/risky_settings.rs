@@ -33,9 +33,7 @@ pub(crate) fn replica(info: &str) -> Option<RiskySetting> {
         field(info, "master_host").unwrap_or("another server"),
         SHOWN,
     );
-    let port = field(info, "master_port")
-        .map(|port| format!(":{}", clean(port, SHOWN)))
-        .unwrap_or_default();
+    let port = field(info, "master_port").map_or_default(|port| format!(":{}", clean(port, SHOWN)));
     let effect = if is_read_only(info) {
         "and grants no locks"
     } else {

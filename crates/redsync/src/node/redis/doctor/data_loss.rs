@@ -280,7 +280,7 @@ fn replicas(info: &str, needed: &str) -> Vec<Finding> {
         let is_late = lag.is_some_and(|lag| lag.parse().is_ok_and(|lag: u64| lag > LAG));
         if is_late || !["online", "stable_sync"].contains(&state) {
             let [ip, port] = ["ip", "port"].map(|name| part(name).unwrap_or("?"));
-            let lag = lag.map(|lag| format!(", {lag} s")).unwrap_or_default();
+            let lag = lag.map_or_default(|lag| format!(", {lag} s"));
             let message = format!(
                 "its replica {ip}:{port} is behind ({state}{lag}): a failover to it would lose \
                  locks"

@@ -230,7 +230,7 @@ impl Examiner<'_> {
                 self.ledger,
             )),
         }
-        let needed = route.address().map_or(0, |it| it.replicas);
+        let needed = route.address().map_or_default(|it| it.replicas);
         findings.extend(check_replicas(&report.info, needed));
         Ok(findings)
     }

@@ -280,7 +280,7 @@ pub(crate) async fn missing_permissions(
 fn permission_fault(route: &Route, name: &LockName, missing: &[Permission]) -> NodeFault {
     // One wildcard rule covers all of the lock's keys other than the lease.
     let queue = Keys::new(name).queue().concat();
-    let shared_prefix = queue.strip_suffix("line").unwrap_or(&queue);
+    let shared_prefix = queue.trim_suffix("line");
 
     let mut rules: Vec<String> = Vec::new();
     for permission in missing {

@@ -4,6 +4,7 @@
 //! Most of the builder is inlined. `redsync-bench cost` shows what that saves: about 2 % of a lock
 //! and unlock pair.
 
+use core::fmt::NumBuffer;
 use std::fmt;
 
 /// A command and its arguments.
@@ -86,7 +87,7 @@ impl Command {
         match number {
             // Each script call has one of these: its count of keys.
             ..10 => self.arg([b'0' + number as u8]),
-            _ => self.arg(itoa::Buffer::new().format(number)),
+            _ => self.arg(number.format_into(&mut NumBuffer::new())),
         }
     }
 
@@ -214,7 +215,7 @@ fn write_header(kind: u8, number: usize, bytes: &mut Vec<u8>) {
 #[cold]
 fn write_long_header(kind: u8, number: usize, bytes: &mut Vec<u8>) {
     bytes.push(kind);
-    bytes.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    bytes.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
     bytes.extend_from_slice(b"\r\n");
 }
 

@@ -39,7 +39,9 @@ impl ErrorReply {
 
     /// Returns the text after the code. Empty if there is only a code.
     pub(crate) fn details(&self) -> &str {
-        self.0.split_once(' ').map_or("", |(_, details)| details)
+        self.0
+            .split_once(' ')
+            .map_or_default(|(_, details)| details)
     }
 }
 

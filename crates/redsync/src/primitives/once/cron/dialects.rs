@@ -18,7 +18,7 @@ pub(super) fn advice_for_systemd(words: &[&str]) -> Option<String> {
     };
 
     let word = word.to_ascii_lowercase();
-    let shorthand = word.strip_prefix("oncalendar=").unwrap_or(&word);
+    let shorthand = word.trim_prefix("oncalendar=");
     let fields = match shorthand {
         "minutely" => "* * * * *",
         "hourly" => "0 * * * *",

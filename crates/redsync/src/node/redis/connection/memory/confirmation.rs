@@ -58,7 +58,7 @@ pub(crate) async fn await_replicas(
     let recent = recent.filter(|(_, at)| at.elapsed() < REPLICATION_TIME);
     let mut tally = Tally::new(
         &first,
-        recent.map_or(0, |(count, _)| count),
+        recent.map_or_default(|(count, _)| count),
         began.elapsed(),
     );
     let mut wait_fault = None;

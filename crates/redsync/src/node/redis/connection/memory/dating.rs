@@ -121,7 +121,7 @@ impl Reading {
         account: &Account,
     ) -> Result<Self, NodeFault> {
         let script = scripts::DATE.head(true).number(0).arg(info.incarnation());
-        let known = known.map(|date| date.to_string()).unwrap_or_default();
+        let known = known.map_or_default(|date| date.to_string());
         let mut script = script.number(info.slaveof_calls()).arg(known).arg(MARKER);
         // All prefixes share the failover guard's marker, so that only the first of them waits. A user who
         // may not write it uses a key that the patterns for its prefix cover.

@@ -89,7 +89,7 @@ impl Replicas {
         let server_info = primary.known_info();
         let run_id = server_info
             .as_ref()
-            .map_or("", |server_info| server_info.run_id());
+            .map_or_default(|server_info| server_info.run_id());
         let count = async {
             // While this caller waited for its turn, another one may have given the connection up.
             match primary.current() {

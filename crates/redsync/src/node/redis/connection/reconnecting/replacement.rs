@@ -183,7 +183,7 @@ impl Shared {
     fn give_up(&self, gone: &Arc<Connection>, reason: Reason, why: Option<&NodeFault>) {
         let fault = || {
             let is_too_large = why.is_some_and(NodeFault::is_reply_too_large);
-            let why = why.map(|fault| format!(": {fault}")).unwrap_or_default();
+            let why = why.map_or_default(|fault| format!(": {fault}"));
             let fault = NodeFault::unreachable(format!("{KEEPS_BREAKING}{why}"));
             self.dialler
                 .name_server(fault.with_reply_too_large(is_too_large))

@@ -214,9 +214,9 @@ fn call_command(verb: &str, script: &[u8], keys: &[Key<'_>]) -> Command {
     const ARGUMENTS: (usize, usize) = (5, 120);
     // The keys of a lock are its name with a suffix.
     const SUFFIX: usize = 24;
-    let bytes = keys.first().map_or(0, |[start, name, _]| {
-        keys.len() * (start.len() + name.len() + SUFFIX)
-    });
+    let bytes = keys
+        .first()
+        .map_or_default(|[start, name, _]| keys.len() * (start.len() + name.len() + SUFFIX));
     let command = Command::with_room(
         verb,
         2 + keys.len() + ARGUMENTS.0,

@@ -5,6 +5,7 @@
 //! channel, and the task sends them in their order before any other command can use the connection.
 
 use std::future::ready;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -240,10 +241,10 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Watched<C> {
             let Some(command) = command else {
                 return Ok(Reply::Nil);
             };
-            let mut probe = ProbeOnDrop(Some(&watched));
+            let probe = DropGuard::new(&watched, Self::probe);
             let reply = watched.request(&command).await;
             if !reply.as_ref().is_err_and(|error| error.is_timeout()) {
-                probe.0 = None;
+                DropGuard::dismiss(probe);
             }
             to_answer(reply)
         })
@@ -268,20 +269,14 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> Watched<C> {
         *self.unanswered_since.lock() = None;
         reply
     }
-}
 
-/// Sends a command in place of a request whose reply the client will not see. Only that tells a hung
-/// connection from a cancelled call. The command is `TIME`, because the documented permissions lack `PING`.
-struct ProbeOnDrop<'a, C: ConnectionLike + Clone + Send + Sync + 'static>(
-    Option<&'a Arc<Watched<C>>>,
-);
-
-impl<C: ConnectionLike + Clone + Send + Sync + 'static> Drop for ProbeOnDrop<'_, C> {
-    fn drop(&mut self) {
-        if let Some(watched) = self.0.cloned()
-            && let Ok(runtime) = Handle::try_current()
-            && !watched.is_probing.swap(true, Relaxed)
+    /// Sends a command in place of a request whose reply the client will not see. Only that tells a hung
+    /// connection from a cancelled call. The command is `TIME`, because the documented permissions lack `PING`.
+    fn probe(self: &Arc<Self>) {
+        if let Ok(runtime) = Handle::try_current()
+            && !self.is_probing.swap(true, Relaxed)
         {
+            let watched = Arc::clone(self);
             cold::spawn_in(&runtime, async move {
                 _ = timeout(HUNG_AFTER, watched.request(&Command::new("TIME"))).await;
                 watched.is_probing.store(false, Relaxed);
