@@ -12,12 +12,10 @@ use std::time::{Duration, Instant};
 
 use redsync::inspect::{Holder, Inspection, TimeLeft};
 use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
-use redsync::{
-    Builder, Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Token, Wait,
-};
-use redsync_proto::PauseRule;
+use redsync::{Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Token, Wait};
 use redsync_proto::words::Message;
 use redsync_proto::words::in_words;
+use redsync_proto::{PauseOption, PauseRule};
 use tokio::time::{sleep, timeout};
 
 use crate::cli::{AcquireArgs, RunArgs};
@@ -213,7 +211,7 @@ fn explain_refusal(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure 
     if let Some(advice) = fence_advice {
         return failure.with_next_step(advice);
     }
-    if let Some((reason, fix)) = wait.explain_long_guard().filter(|_| is_withheld) {
+    if let Some(LongPause { reason, fix, .. }) = wait.long_pause().filter(|_| is_withheld) {
         return failure
             .with(&reason)
             .with_next_step(format!("{fix}{way_out}"));
@@ -293,6 +291,14 @@ impl OwnTokens {
     }
 }
 
+/// Why a pause is longer than usual, and what to do.
+struct LongPause {
+    option: &'static str,
+    /// The end of a message about restarted nodes.
+    reason: String,
+    fix: &'static str,
+}
+
 /// Locks that the client waits for.
 struct Waiting<'a> {
     client: &'a Client,
@@ -352,56 +358,40 @@ impl<'a> Waiting<'a> {
             .restart_guard_for(self.lease().max(at_least.unwrap_or_default()))
     }
 
-    /// If an option makes the restart guard longer than usual, returns that option, the guard's
-    /// length, and the remedy.
-    fn long_guard(&self) -> Option<(&'static str, Duration, &'static str)> {
-        let guard = self.restart_guard()?;
-        let has_guard = self.client.redsync.has_restart_guard();
-        let max_expiry = self
-            .client
-            .max_expiry
-            .filter(|most| has_guard || *most > self.lease());
-        let lease = max_expiry.unwrap_or(self.lease());
+    fn pause_rule(&self) -> Option<PauseRule> {
+        self.client
+            .redsync
+            .pause_rule(self.names.first()?, self.options().ok()?)
+    }
 
-        let (option, remedy) = match max_expiry {
-            _ if guard > lease => {
-                return Some(("--at-least", guard, "use `redsync once` for a periodic job"));
-            }
-            _ if lease <= Builder::DEFAULT_MAX_EXPIRY => return None,
+    /// Returns the advice for a pause that an option makes longer than usual.
+    fn long_pause(&self) -> Option<LongPause> {
+        let run = self.client.server_run().unwrap_or_default();
+        let (option, length) = self.pause_rule()?.long_wait(run)?;
+        let (option, fix) = match option {
+            PauseOption::HoldAtLeast => ("--at-least", "use `redsync once` for a periodic job"),
             // Locks need the longer time to outlast a failover, as `doctor` advises.
-            Some(_) if self.client.may_fail_over() => ("--max-expiry", "wait for that time"),
-            Some(_) => ("--max-expiry", "set a shorter value on all machines"),
-            None if self.args.expiry() < lease / 2 => ("--lock-delay", "use a shorter value"),
-            None if self.policy == HoldPolicy::UntilExpiry => (
+            PauseOption::MaxExpiry if self.client.may_fail_over() => {
+                ("--max-expiry", "wait for that time")
+            }
+            PauseOption::MaxExpiry => ("--max-expiry", "set a shorter value on all machines"),
+            PauseOption::LockDelay => ("--lock-delay", "use a shorter value"),
+            PauseOption::Expiry if self.policy == HoldPolicy::UntilExpiry => (
                 "--expiry",
                 "use `redsync run`, which renews a short expiry, or a shorter --expiry and `redsync extend`",
             ),
-            None => (
+            PauseOption::Expiry => (
                 "--expiry",
                 "use a shorter value, since redsync renews the lock for as long as the work takes",
             ),
         };
-        let is_whole =
-            has_guard || (self.policy == HoldPolicy::UntilExpiry && self.args.is_long_lease());
-        let length = max_expiry.unwrap_or(guard);
-        Some((
+        let length = in_words(length);
+        let reason = format!("; because of {option}, a restarted node does not vote for {length}");
+        Some(LongPause {
             option,
-            if is_whole {
-                length
-            } else {
-                length.min(PauseRule::LONGEST_WAIT)
-            },
-            remedy,
-        ))
-    }
-
-    /// Returns the end of a message about restarted nodes and its fix, if an option keeps them from
-    /// voting for longer than usual.
-    fn explain_long_guard(&self) -> Option<(String, &'static str)> {
-        let (option, guard, fix) = self.long_guard()?;
-        let guard = in_words(guard);
-        let reason = format!("; because of {option}, a restarted node does not vote for {guard}");
-        Some((reason, fix))
+            reason,
+            fix,
+        })
     }
 
     /// Returns how long the nodes keep a lease.

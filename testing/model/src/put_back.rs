@@ -172,7 +172,7 @@ impl PutBack {
         };
         let rule = PauseRule::new(
             PauseMode::Default,
-            (time::expiry(EXPIRY), None),
+            time::expiry(EXPIRY).into(),
             None,
             time::drift,
         );

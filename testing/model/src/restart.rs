@@ -147,7 +147,7 @@ impl Restart {
             Some(Rule::PausesCoverMaxExpiry) => (expiry, None),
             _ => (expiry, state.has_max_expiry.then_some(EXPIRY)),
         };
-        let (lease, max_expiry) = ((time::expiry(lease), None), max_expiry.map(time::expiry));
+        let (lease, max_expiry) = (time::expiry(lease).into(), max_expiry.map(time::expiry));
         let rule = PauseRule::new(PauseMode::Default, lease, max_expiry, time::drift);
         let pause = rule.pause(Some(self.evidence(state, client)), Uptime::Unbroken);
         if pause.vote(Duration::ZERO).is_err() {

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use redsync::{Error, ErrorKind, NodeError, Wait};
-use redsync_proto::PauseRule;
+use redsync_proto::{PauseRule, Uptime};
 use tokio::time::sleep;
 
 use super::{INSPECT_INTERVAL, Waiting};
@@ -64,8 +64,12 @@ impl Waiting<'_> {
     async fn count_free_pause(&self, time: &Cell<Duration>) -> ! {
         // The first request connects, and so finds the pause.
         sleep(MARGIN).await;
+        let rule = self.pause_rule().filter(|rule| rule.mode().is_default());
         loop {
-            if let Some(left) = self.client.redsync.default_pause(self.lease())
+            if let Some(rule) = rule
+                && let Some(left) = rule
+                    .pause(self.client.server_run(), Uptime::Unbroken)
+                    .left()
                 && let (_, Ok(inspection)) = self.inspect().await
                 && inspection
                     .holder()

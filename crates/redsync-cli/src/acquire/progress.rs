@@ -67,8 +67,8 @@ impl Waiting<'_> {
                 if let Some(withheld) = blocking {
                     has_reported_withheld = true;
                     let advice = self
-                        .explain_long_guard()
-                        .map_or_default(|(reason, fix)| format!("{reason}; {fix}"));
+                        .long_pause()
+                        .map_or_default(|it| format!("{}; {}", it.reason, it.fix));
                     let message = format!("waiting for lock {name:?}: {withheld}{advice}");
                     report.note("withheld", &message);
                 } else if is_due {
@@ -184,9 +184,9 @@ impl Waiting<'_> {
             LockState::Held(holder) if holder.token() != token => {
                 format!("{position}{}", holder::describe_briefly(&holder))
             }
-            _ if withheld.blocks_quorum() => match self.long_guard() {
+            _ if withheld.blocks_quorum() => match self.long_pause() {
                 // The reason comes first, because a terminal cuts off the rest.
-                Some((option, ..)) => format!("because of {option}, {withheld}"),
+                Some(long) => format!("because of {}, {withheld}", long.option),
                 None => withheld.to_string(),
             },
             // `Held` here means that this client has just got the lock.

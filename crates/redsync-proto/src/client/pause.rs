@@ -112,14 +112,50 @@ impl PauseMode {
     }
 }
 
+/// The times of a lock on which its pause depends.
+#[derive(Clone, Copy, Debug)]
+pub struct LockTimes {
+    /// The expiry.
+    pub expiry: Expiry,
+    /// The expiry and the lock delay.
+    pub lease: Expiry,
+    /// The minimum hold.
+    pub hold: Option<Expiry>,
+}
+
+impl From<Expiry> for LockTimes {
+    fn from(expiry: Expiry) -> Self {
+        Self {
+            expiry,
+            lease: expiry,
+            hold: None,
+        }
+    }
+}
+
 /// The rule for one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PauseRule {
     mode: PauseMode,
     longest_lease: Quarantine,
+    /// The option that makes that lease longer than usual.
+    prolonged_by: Option<PauseOption>,
+}
+
+/// An option that sets the length of a pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each is named after its option")]
+pub enum PauseOption {
+    Expiry,
+    LockDelay,
+    MaxExpiry,
+    HoldAtLeast,
 }
 
 impl PauseRule {
+    /// The default of `max_expiry`. Messages give the reason for any longer W.
+    pub const USUAL_WAIT: Duration = Duration::from_secs(10);
+
     /// For how long a former primary is assumed to go on granting after a promotion.
     pub const RIVAL_TIME: Duration = Duration::from_secs(12);
 
@@ -129,22 +165,35 @@ impl PauseRule {
     /// The longest pause with that limit.
     pub const LONGEST: Duration = Self::RIVAL_TIME.saturating_add(Self::LONGEST_WAIT);
 
-    /// Returns the rule for a lock with this `lease`, which may stay closed for `hold`. `drift` gives the
-    /// allowance for the longest lease.
+    /// Returns the rule for a lock with these times. `drift` gives the allowance for the longest lease.
     ///
     /// SAFETY RULE (protocol §10): that is `max_expiry`. Without it, the other clients are assumed to use
     /// the same options.
     #[inline]
     pub fn new(
         mode: PauseMode,
-        (lease, hold): (Expiry, Option<Expiry>),
+        LockTimes {
+            expiry,
+            lease,
+            hold,
+        }: LockTimes,
         max_expiry: Option<Expiry>,
         drift: impl FnOnce(Expiry) -> Drift,
     ) -> Self {
         let hold = hold.filter(|_| mode == PauseMode::Guard);
         let longest = max_expiry.max(hold).map_or(lease, |it| it.max(lease));
+        let option = if max_expiry == Some(longest) {
+            PauseOption::MaxExpiry
+        } else if longest > lease {
+            PauseOption::HoldAtLeast
+        } else if expiry.as_millis() < lease.as_millis() / 2 {
+            PauseOption::LockDelay
+        } else {
+            PauseOption::Expiry
+        };
         Self {
             mode,
+            prolonged_by: (longest.as_duration() > Self::USUAL_WAIT).then_some(option),
             longest_lease: Quarantine::of(longest, drift(longest)),
         }
     }
@@ -154,7 +203,7 @@ impl PauseRule {
         let drift = |expiry| Drift::of(expiry, DriftFactor::default()).ok();
         let lease = Expiry::new(lease).ok()?;
         let drift = drift(max_expiry.map_or(lease, |most| most.max(lease)))?;
-        Some(Self::new(mode, (lease, None), max_expiry, |_| drift))
+        Some(Self::new(mode, lease.into(), max_expiry, |_| drift))
     }
 
     /// Returns which evidence counts.
@@ -180,18 +229,34 @@ impl PauseRule {
         }
     }
 
+    /// Returns the option that makes W longer than usual, and W after the start of the server of `run`.
+    pub fn long_wait(self, run: ServerRun) -> Option<(PauseOption, Duration)> {
+        let wait = match self.mode {
+            PauseMode::Off => return None,
+            PauseMode::Guard => self.longest_lease.as_duration(),
+            PauseMode::Default | PauseMode::Unattended => self.wait_after_start(run),
+        };
+        Some((self.prolonged_by?, wait))
+    }
+
+    fn wait_after_start(self, run: ServerRun) -> Duration {
+        let began_empty = !run.has_kept_data && run.since_promotion.is_none();
+        if self.mode == PauseMode::Unattended && began_empty {
+            self.longest_lease.as_duration()
+        } else {
+            self.limited_wait()
+        }
+    }
+
+    fn limited_wait(self) -> Duration {
+        self.longest_lease.as_duration().min(Self::LONGEST_WAIT)
+    }
+
     /// SAFETY RULE (protocol §10): a young server may have lost leases, unless it is the first. A
     /// promoted one may also lack those that its former primary goes on granting. And a silent
     /// address may lead to another server, with leases of its own.
     fn shown_by(self, run: ServerRun) -> Pause {
-        let whole = self.longest_lease.as_duration();
-        let wait = whole.min(Self::LONGEST_WAIT);
-        let began_empty = !run.has_kept_data && run.since_promotion.is_none();
-        let after_start = match self.mode {
-            PauseMode::Unattended if began_empty => whole,
-            _ => wait,
-        };
-
+        let (after_start, wait) = (self.wait_after_start(run), self.limited_wait());
         let pause = |age: Option<Duration>, length| {
             age.map_or(Pause::None, |age| Pause::since(age, length))
         };

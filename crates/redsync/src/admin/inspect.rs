@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::time::Duration;
 
+use crate::engine::settings::Settings;
 use crate::error::{Error, NodeError};
 use crate::node::{Holder, Look, QueueEntry, Remedy, TimeLeft, Uptime};
 use crate::protocol::words::Message;
@@ -143,15 +144,11 @@ impl Redsync {
         self.engine.defaults.pause_mode.is_default()
     }
 
-    /// Returns what is left of the only node's default pause, for leases that last for `lease`. Sends no
-    /// request.
+    /// Returns the rule for the pauses of a lock with these `options`. `None` if those are invalid.
     #[doc(hidden)]
-    pub fn default_pause(&self, lease: Duration) -> Option<Duration> {
-        let defaults = &self.engine.defaults;
-        let mode = Some(defaults.pause_mode).filter(|mode| mode.is_default())?;
-        let rule = PauseRule::usual(mode, lease, defaults.max_expiry)?;
-        rule.pause(self.engine.nodes[0].server_run(), Uptime::Unbroken)
-            .left()
+    pub fn pause_rule(&self, name: &str, options: crate::LockOptions) -> Option<PauseRule> {
+        let settings = Settings::new(LockName::new(name).ok()?, options, &self.engine.defaults);
+        Some(settings.ok()?.pause_rule)
     }
 }
 

@@ -324,7 +324,8 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
         self.inner()?.replicate(name)
     }
 
-    /// Asks whether the server has started from an append-only file that had data.
+    /// Asks whether the server has started from an append-only file that had data. A job cannot take that from
+    /// [`server_run`](Self::server_run), because a connection through a proxy outlasts a restart.
     #[doc(hidden)]
     fn has_kept_data(&self) -> Option<Answer<'_, bool>> {
         self.inner()?.has_kept_data()

@@ -5,7 +5,7 @@
 //! no name can get it twice.
 
 use std::fmt;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use super::{
@@ -13,7 +13,8 @@ use super::{
     Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Remedy, Search, Succession,
     Uptime,
 };
-use crate::protocol::{InvalidOption, LockName, Pattern, Token};
+use crate::clock::TokioClock;
+use crate::protocol::{InvalidOption, LockName, Pattern, ServerRun, Token};
 use crate::sync::Mutex;
 
 /// The prefix of all of a client's keys. It is not empty.
@@ -155,6 +156,8 @@ impl Prefixed {
     }
 }
 
+// A default method would pass a name on without the prefix.
+#[deny(clippy::missing_trait_methods)]
 impl Node for Prefixed {
     fn inner(&self) -> Option<&dyn Node> {
         Some(&*self.node)
@@ -192,6 +195,26 @@ impl Node for Prefixed {
                 None => Ok(()),
             }
         }))
+    }
+
+    fn may_fail_over(&self) -> bool {
+        self.node.may_fail_over()
+    }
+
+    fn checking_primary(&self) -> Option<Answer<'_, ()>> {
+        self.node.checking_primary()
+    }
+
+    fn server_run(&self) -> Option<ServerRun> {
+        self.node.server_run()
+    }
+
+    fn has_kept_data(&self) -> Option<Answer<'_, bool>> {
+        self.node.has_kept_data()
+    }
+
+    fn paused_clock(&self) -> Option<&OnceLock<Option<TokioClock>>> {
+        self.node.paused_clock()
     }
 
     fn health_warnings(&self) -> Answer<'_, Vec<String>> {

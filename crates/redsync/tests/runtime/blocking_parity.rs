@@ -17,7 +17,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("Redsync::find_jobs", "it is hidden, and serves the command"),
     ("Redsync::health", "it is hidden, and serves the command"),
     (
-        "Redsync::default_pause",
+        "Redsync::pause_rule",
         "it is hidden, and serves the command",
     ),
     (

@@ -78,11 +78,54 @@ fn urls_count_unless_there_is_a_setting_and_must_agree() {
     }
 }
 
+#[test]
+fn a_long_wait_comes_with_the_option_that_causes_it() {
+    use PauseMode::{Default, Guard, Off, Unattended};
+    use PauseOption as By;
+
+    let expiry_of = |seconds| Expiry::new(Duration::from_secs(seconds)).unwrap();
+    let drift = |expiry| Drift::of(expiry, DriftFactor::new(0.0).unwrap()).unwrap();
+    // The times are the expiry, the lease, the minimum hold and max_expiry.
+    for (mode, times, has_kept_data, expected) in [
+        (Guard, [10, 10, 1, 1], false, None),
+        (Off, [600, 600, 1, 1], false, None),
+        (Guard, [600, 600, 1, 1], true, Some((By::Expiry, 600))),
+        (Guard, [8, 600, 1, 1], false, Some((By::LockDelay, 600))),
+        (Guard, [8, 8, 600, 10], false, Some((By::HoldAtLeast, 600))),
+        (Default, [8, 8, 600, 1], false, None),
+        (Default, [8, 8, 1, 600], false, Some((By::MaxExpiry, 60))),
+        (Unattended, [600, 600, 1, 1], false, Some((By::Expiry, 600))),
+        (Unattended, [600, 600, 1, 1], true, Some((By::Expiry, 60))),
+    ] {
+        let [expiry, lease, hold, most] = times.map(expiry_of);
+        let hold = Some(hold);
+        let rule = PauseRule::new(
+            mode,
+            LockTimes {
+                expiry,
+                lease,
+                hold,
+            },
+            Some(most),
+            drift,
+        );
+        let wait = rule.long_wait(ServerRun {
+            has_kept_data,
+            ..run(0, None)
+        });
+        assert_eq!(
+            wait.map(|(by, time)| (by, time.as_secs())),
+            expected,
+            "{mode:?} {times:?}"
+        );
+    }
+}
+
 /// Returns the whole seconds for which a lock with this `expiry` still waits.
 fn left(mode: PauseMode, expiry: u64, max_expiry: Option<u64>, run: ServerRun) -> u64 {
     let expiry_of = |seconds| Expiry::new(Duration::from_secs(seconds)).unwrap();
     let drift = |expiry| Drift::of(expiry, DriftFactor::new(0.0).unwrap()).unwrap();
-    let lease = (expiry_of(expiry), None);
+    let lease = expiry_of(expiry).into();
     let rule = PauseRule::new(mode, lease, max_expiry.map(expiry_of), drift);
     let pause = rule.pause(Some(run), run.age.map_or(Uptime::Unknown, Uptime::AtLeast));
     let withheld = pause.vote(Duration::ZERO).err();

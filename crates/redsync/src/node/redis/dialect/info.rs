@@ -19,17 +19,17 @@ pub(crate) struct ServerInfo {
     /// How often the client has seen the node's address lead to another process, or its server promoted.
     generation: u64,
     /// The id of the server's data history. A promotion begins a new history, but so may a backup.
-    replication_id: String,
+    pub(crate) replication_id: String,
     /// The id of the history before that. Zeros if there was none.
     former_replication_id: String,
     /// `None` if the server hides its command statistics, or if the client has not asked for them.
-    command_counts: Option<CommandCounts>,
+    pub(crate) command_counts: Option<CommandCounts>,
     /// False if the server hides its replication.
     pub(crate) has_role: bool,
     is_replica: bool,
     /// True for a primary that was a replica in its previous INFO.
     was_replica: bool,
-    has_backlog: bool,
+    pub(crate) has_backlog: bool,
     /// True for a member of a cluster.
     pub(crate) is_cluster: bool,
     pub(crate) delete_if: Option<DeleteIf>,
@@ -38,7 +38,7 @@ pub(crate) struct ServerInfo {
     pub(crate) has_lax_scripts: bool,
     /// True if the server was a replica before, or if it is a primary that restarted with its data.
     /// INFO does not tell the two apart. A replica may lack leases that its former primary granted.
-    has_former_history: bool,
+    pub(crate) has_former_history: bool,
     /// The latest possible start of the server. The runtime's clock stops during suspend, which
     /// only makes the server look younger.
     started: Option<TimerInstant>,
@@ -147,11 +147,17 @@ impl ServerInfo {
     }
 
     /// Merges this INFO with an earlier one. `alive` is the last time at which the
-    /// previous server may have been running.
+    /// previous server may have been running. `has_failed_over` counts only if both are of one process.
     ///
     /// SAFETY RULE (protocol §10): a server that replaced another one, or was promoted, does not
     /// remember the leases that were granted before.
-    pub(crate) fn after(mut self, earlier: &Self, alive: TimerInstant, now: TimerInstant) -> Self {
+    pub(crate) fn after(
+        mut self,
+        earlier: &Self,
+        alive: TimerInstant,
+        now: TimerInstant,
+        has_failed_over: bool,
+    ) -> Self {
         let is_promoted = earlier.is_replica && !self.is_replica;
         self.was_replica = is_promoted;
 
@@ -161,7 +167,7 @@ impl ServerInfo {
             let is_restarted =
                 self.started >= Some(alive) && !is_promoted && !self.has_former_history;
             self.took_over_at = (!is_restarted).then_some(now);
-        } else if is_promoted || self.may_have_failed_over_since(earlier) {
+        } else if is_promoted || has_failed_over {
             self.took_over_at = Some(now);
         } else {
             if !self.run_id.is_empty() && earlier.started.is_some() {
@@ -171,40 +177,6 @@ impl ServerInfo {
             self.took_over_at = earlier.took_over_at;
         }
         self
-    }
-
-    /// Returns true if the server may have been demoted and promoted again since an earlier INFO of
-    /// the same process.
-    ///
-    /// A primary also takes a new replication id when it creates or frees its replication backlog,
-    /// as it does for `redis-cli --rdb`. It keeps all leases then.
-    ///
-    /// SAFETY RULE (protocol §10): a new id counts as a failover unless the server shows that its
-    /// role has not changed.
-    fn may_have_failed_over_since(&self, earlier: &Self) -> bool {
-        if self.replication_id == earlier.replication_id {
-            return false;
-        }
-
-        // A member of a cluster changes its role without a command.
-        if self.has_former_history || self.is_replica || self.is_cluster || !self.is_complete() {
-            return true;
-        }
-
-        // The server forgets its former history when it creates or frees its backlog. Only the
-        // counts show a promotion after that.
-        match (&self.command_counts, &earlier.command_counts) {
-            (Some(counts), Some(earlier)) => !counts.shows_no_role_change_since(earlier),
-            _ => true,
-        }
-    }
-
-    /// Returns true if a `later` reply to `INFO all` comes from this process, and shows that nobody has
-    /// told it to change its role since.
-    pub(crate) fn has_kept_role_in(&self, later: &str) -> bool {
-        let counts = CommandCounts::parse(later).zip(self.command_counts.as_ref());
-        field(later, "run_id") == Some(&self.run_id)
-            && counts.is_some_and(|(later, earlier)| later.shows_no_role_change_since(earlier))
     }
 
     /// Returns the run id if the node has reached no other process between an `earlier` INFO and this.
@@ -259,31 +231,6 @@ impl ServerInfo {
 
     pub(crate) const fn was_replica(&self) -> bool {
         self.was_replica
-    }
-
-    pub(crate) const fn has_former_history(&self) -> bool {
-        self.has_former_history
-    }
-
-    /// Returns true if the server's reply to `INFO stats` proves that this process has followed no other.
-    ///
-    /// A replica that is promoted before it has synchronised has had no input either. But only a process that
-    /// starts as a primary restores a backlog, and that one needs two calls to be demoted and promoted.
-    pub(crate) fn was_never_replica(&self, stats: &str) -> bool {
-        let kept_role = |counts: &CommandCounts| match counts.role_changes.iter().max() {
-            Some(0) => self.has_backlog || !self.is_cluster,
-            _ => {
-                self.has_backlog
-                    && counts
-                        .role_changes
-                        .iter()
-                        .filter(|calls| **calls > 0)
-                        .eq([&1])
-            }
-        };
-        let counts = self.command_counts.as_ref();
-        field(stats, "total_net_repl_input_bytes") == Some("0")
-            && counts.is_some_and(|it| it.last_reset.is_none() && kept_role(it))
     }
 
     /// Returns the text by which a marker names this process and its history.
@@ -383,21 +330,21 @@ pub(crate) fn is_cluster_member(info: &str) -> bool {
 
 /// The parts of `INFO commandstats` that show whether a server was flushed, or told to change its role.
 #[derive(Clone, Debug)]
-struct CommandCounts {
+pub(crate) struct CommandCounts {
     /// The calls of `REPLICAOF`, `SLAVEOF` and `FAILOVER`.
-    role_changes: [u64; 3],
+    pub(crate) role_changes: [u64; 3],
     /// The calls of `FLUSHDB` and `FLUSHALL`.
     flushes: u64,
     /// The calls of `INFO`. They grow from one reading to the next, unless the counts are reset.
-    info_calls: u64,
+    pub(crate) info_calls: u64,
     /// The statistics of `CONFIG RESETSTAT`, whose duration usually tells one reset from another.
     /// Redis 6 has only those of all `CONFIG` calls together.
-    last_reset: Option<String>,
+    pub(crate) last_reset: Option<String>,
 }
 
 impl CommandCounts {
     /// Returns `None` if the counts are hidden. Real counts include the client's own `INFO` calls.
-    fn parse(stats: &str) -> Option<Self> {
+    pub(crate) fn parse(stats: &str) -> Option<Self> {
         let line = |command: &str| field(stats, &format!("cmdstat_{command}"));
         let calls = |command: &str| match line(command) {
             Some(line) => line.strip_prefix("calls=")?.split(',').next()?.parse().ok(),
@@ -412,12 +359,6 @@ impl CommandCounts {
                 .or_else(|| line("config"))
                 .map(str::to_owned),
         })
-    }
-
-    fn shows_no_role_change_since(&self, earlier: &Self) -> bool {
-        let was_reset =
-            self.last_reset != earlier.last_reset || self.info_calls <= earlier.info_calls;
-        !was_reset && self.role_changes == earlier.role_changes
     }
 }
 
@@ -621,7 +562,7 @@ mod tests {
         let earlier = server_info("", 500, "master", first);
         let next = |uptime| {
             server_info("", uptime, "master", seen)
-                .after(&earlier, first, seen)
+                .after(&earlier, first, seen, false)
                 .age(seen)
         };
         assert_eq!(next(510), 509 * SECOND, "the same server");
@@ -638,8 +579,12 @@ mod tests {
         let first = now();
         let earlier = server_info("a", 10, "master", first);
         // The second uptime alone is rounded down, and would make the server look younger.
-        let again =
-            server_info("a", 10, "master", first + SECOND).after(&earlier, first, first + SECOND);
+        let again = server_info("a", 10, "master", first + SECOND).after(
+            &earlier,
+            first,
+            first + SECOND,
+            false,
+        );
         assert_eq!(again.age(first + SECOND), 10 * SECOND);
     }
 
@@ -648,7 +593,7 @@ mod tests {
         let died = now();
         let earlier = server_info("a", 500, "master", died - 100 * SECOND);
         let seen = died + 10 * SECOND;
-        let restarted = server_info("b", 9, "master", seen).after(&earlier, died, seen);
+        let restarted = server_info("b", 9, "master", seen).after(&earlier, died, seen, false);
         assert_eq!(restarted.age(seen), 8 * SECOND);
     }
 
@@ -657,7 +602,7 @@ mod tests {
         let died = now();
         let earlier = server_info("a", 500, "master", died - 100 * SECOND);
         let seen = died + 10 * SECOND;
-        let another = server_info("b", 900, "master", seen).after(&earlier, died, seen);
+        let another = server_info("b", 900, "master", seen).after(&earlier, died, seen, false);
         assert_eq!(another.age(seen), Duration::ZERO);
     }
 
@@ -670,7 +615,7 @@ mod tests {
             ..server_info("b", 500, "master", now)
         };
         assert_eq!(
-            promoted.after(&earlier, last_seen, now).age(now),
+            promoted.after(&earlier, last_seen, now, false).age(now),
             Duration::ZERO
         );
     }
@@ -684,76 +629,20 @@ mod tests {
             Duration::ZERO,
             "what it grants, it grants as a primary"
         );
-        let promoted =
-            server_info("a", 501, "master", first + SECOND).after(&replica, first, first + SECOND);
+        let promoted = server_info("a", 501, "master", first + SECOND).after(
+            &replica,
+            first,
+            first + SECOND,
+            false,
+        );
         assert_eq!(promoted.age(first + SECOND), Duration::ZERO);
         let again = server_info("a", 503, "master", first + 3 * SECOND).after(
             &promoted,
             first + 2 * SECOND,
             first + 3 * SECOND,
+            false,
         );
         assert_eq!(again.age(first + 3 * SECOND), 2 * SECOND);
-    }
-
-    #[test]
-    fn a_new_replication_id_is_a_failover_unless_the_server_shows_that_it_kept_its_role() {
-        let now = now();
-        let reading = |id: &str, info_calls: u64, stats: &str| {
-            let info = ServerInfo {
-                replication_id: id.into(),
-                ..server_info("a", 500, "master", now)
-            };
-            info.with_command_stats(&format!(
-                "cmdstat_info:calls={info_calls},usec=9\r\n{stats}\r\n"
-            ))
-        };
-        let is_failover = |earlier: &ServerInfo, later: ServerInfo| {
-            later.after(earlier, now, now).age(now).is_zero()
-        };
-        let earlier = reading("1", 3, "");
-        let backed_up = reading("2", 7, "cmdstat_sync:calls=1,usec=9");
-
-        assert!(!is_failover(&earlier, backed_up.clone()));
-        assert!(is_failover(
-            &earlier,
-            ServerInfo {
-                has_former_history: true,
-                ..backed_up.clone()
-            }
-        ));
-        assert!(is_failover(
-            &earlier,
-            ServerInfo {
-                is_cluster: true,
-                ..backed_up.clone()
-            }
-        ));
-        assert!(
-            is_failover(&earlier, backed_up.clone().with_command_stats("")),
-            "hidden now"
-        );
-        assert!(
-            is_failover(&earlier.clone().with_command_stats(""), backed_up),
-            "hidden before"
-        );
-        assert!(
-            is_failover(&earlier, reading("2", 3, "")),
-            "the calls of INFO were reset"
-        );
-        for command in [
-            "replicaof",
-            "slaveof",
-            "failover",
-            "config|resetstat",
-            "config",
-        ] {
-            let stats = format!("cmdstat_{command}:calls=1,usec=9");
-            assert!(is_failover(&earlier, reading("2", 7, &stats)), "{command}");
-            assert!(
-                !is_failover(&reading("1", 3, &stats), reading("2", 7, &stats)),
-                "an earlier {command}"
-            );
-        }
     }
 
     #[test]

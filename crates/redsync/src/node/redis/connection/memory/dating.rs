@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::known_dates;
+use super::promotion::was_never_replica;
 use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::account::Account;
@@ -62,7 +63,7 @@ pub(super) async fn date_primary(
     prefix: &str,
     account: &Account,
 ) -> Result<Promotion, NodeFault> {
-    if !info.has_former_history() || info.is_replica() {
+    if !info.has_former_history || info.is_replica() {
         return Ok(Promotion::Never);
     }
 
@@ -70,7 +71,7 @@ pub(super) async fn date_primary(
     // so it is recorded as a date.
     let primary = info.incarnation();
     let remembered = known_dates::get(&primary);
-    let known = match (info.was_never_replica(stats), remembered) {
+    let known = match (was_never_replica(info, stats), remembered) {
         (true, Some(NEVER)) => return Ok(Promotion::Never),
         (true, _) => Some(NEVER),
         (false, date) => date,

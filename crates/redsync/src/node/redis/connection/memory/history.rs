@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::promotion::may_have_failed_over;
 use crate::clock::node::TimerInstant;
 use crate::node::redis::dialect::info::ServerInfo;
 use crate::sync::Mutex;
@@ -39,7 +40,8 @@ impl ServerHistory {
         let earlier = earlier.cloned();
         known.front().inspect(|(latest, _)| info.follow(latest));
         if let Some((earlier, alive)) = &earlier {
-            info = info.after(earlier, *alive, now);
+            let has_failed_over = may_have_failed_over(earlier, &info);
+            info = info.after(earlier, *alive, now, has_failed_over);
         }
 
         let is_replaced = |other: &ServerInfo| match other.is_replica() {

@@ -4,7 +4,7 @@
 //! primary, `replicas` waits for replication, and `slot_owner` serves resharding. Without it, `watch`
 //! keeps what the handshakes have shown: a change in the `history`, whether a `local_server` is the first,
 //! and the `dating` of a promotion, which `known_dates` remembers. `shared_readings` lets callers share a reading of the uptime.
-//! `confirmation` waits until the replicas have a job's record.
+//! `promotion` judges what INFO shows of promotions. `confirmation` waits until the replicas have a job's record.
 
 pub(crate) mod confirmation;
 mod dating;
@@ -13,6 +13,7 @@ pub(crate) mod history;
 pub(crate) mod known_dates;
 mod local_server;
 pub(crate) mod predecessor;
+pub(crate) mod promotion;
 pub(crate) mod replicas;
 pub(crate) mod shared_readings;
 pub(crate) mod slot_owner;

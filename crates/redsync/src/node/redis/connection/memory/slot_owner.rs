@@ -12,6 +12,7 @@ use tokio::sync::OnceCell;
 
 use super::epoch::parse_setting;
 use super::predecessor::parse_incarnation;
+use super::promotion::{has_accepted_failover, would_show_any_promotion};
 use crate::clock::node::TimerInstant;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::info::{SECOND, ServerInfo, age_of_first_second, field};
@@ -120,21 +121,6 @@ async fn read_markers(
     Some(oldest)
 }
 
-/// Returns true if the server cannot have lost the trace of a promotion.
-fn would_show_any_promotion(info: &str) -> bool {
-    let was_never_a_replica = field(info, "total_net_repl_input_bytes") == Some("0");
-    let never_had_a_backlog = field(info, "master_repl_offset") == Some("0");
-    let has_its_first_backlog = field(info, "repl_backlog_first_byte_offset") == Some("1");
-    was_never_a_replica || never_had_a_backlog || has_its_first_backlog
-}
-
-/// Returns true if the command statistics show a `CLUSTER FAILOVER` that has not failed.
-fn has_accepted_failover(stats: &str) -> bool {
-    let line = field(stats, "cmdstat_cluster|failover").unwrap_or_default();
-    let count = |name| line.split(',').find_map(|part| part.strip_prefix(name));
-    count("calls=").is_some_and(|calls| calls != count("failed_calls=").unwrap_or("0"))
-}
-
 fn parse_number(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
@@ -147,35 +133,6 @@ const PERHAPS_JUST_FREED: Duration = Duration::ZERO;
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_former_replica_without_its_first_backlog_may_have_forgotten_a_promotion() {
-        let shown = [
-            (90, 90, 0),
-            (90, 90, 91),
-            (0, 90, 91),
-            (90, 0, 0),
-            (90, 90, 1),
-        ];
-        let may_have = shown.map(|(received, offset, first)| {
-            !would_show_any_promotion(&format!(
-                "total_net_repl_input_bytes:{received}\r\nmaster_repl_offset:{offset}\r\n\
-                 repl_backlog_first_byte_offset:{first}\r\n"
-            ))
-        });
-        assert_eq!(may_have, [true, true, false, false, false]);
-    }
-
-    #[test]
-    fn a_refused_failover_is_no_promotion() {
-        let is_promoted = [(1, 0), (2, 1), (1, 1)].map(|(calls, failed)| {
-            has_accepted_failover(&format!(
-                "cmdstat_cluster|failover:calls={calls},usec=9,rejected_calls=0,failed_calls={failed}\r\n"
-            ))
-        });
-        assert_eq!(is_promoted, [true, true, false]);
-        assert!(!has_accepted_failover("cmdstat_get:calls=1\r\n"));
-    }
 
     #[test]
     fn a_process_may_have_started_at_the_end_of_its_first_second() {

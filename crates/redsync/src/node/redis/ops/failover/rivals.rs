@@ -17,6 +17,7 @@ use super::probe::{LeaseProbe, is_successor, read_info};
 use super::{FAILOVER, FailoverGuard, with_least_expiry};
 use crate::node::redis::connection::memory::epoch::PrimaryEpoch;
 use crate::node::redis::connection::memory::predecessor::Predecessor;
+use crate::node::redis::connection::memory::promotion::has_kept_role;
 use crate::node::redis::connection::memory::slot_owner::parse_owner;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::primary::sentinel::LEFT_WITHIN;
@@ -236,7 +237,7 @@ async fn has_kept_its_role(connection: &Connection) -> Option<bool> {
 
     let info = read_info(connection, &Command::new("INFO").arg("all")).await?;
     let role = Role::Single {
-        is_unchanged: sighted.first_info.as_ref()?.has_kept_role_in(&info),
+        is_unchanged: has_kept_role(sighted.first_info.as_ref()?, &info),
         is_named: epoch
             .sentinels
             .as_ref()
