@@ -217,7 +217,7 @@ impl Question {
         }
     }
 
-    /// SAFETY RULE (protocol §12): what was copied under a clock that was ahead does not count. It would stop
+    /// SAFETY RULE (protocol §12): a copy from a clock that was ahead does not count. It would stop
     /// the job until that time, and no order could outvote it.
     fn without_future(&self, copy: MachineCopy, clock: Duration, on_nodes: &Order) -> MachineCopy {
         let MachineCopy { run, mut order } = copy;

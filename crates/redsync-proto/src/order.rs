@@ -33,7 +33,7 @@ pub struct Order {
 pub struct Given<T> {
     /// When it was given.
     pub number: u64,
-    /// What was ordered.
+    /// The content of the order.
     pub value: T,
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use crate::engine::state::TokenState;
 use crate::error::NodeError;
-use crate::node::watch::vacant_for;
+use crate::node::watch::Obstacle;
 use crate::node::{Claim, Holder, Uptime};
 use crate::protocol::{Instant, LockName, Token, Withheld};
 use crate::sync::Mutex;
@@ -72,8 +72,8 @@ impl TokenState {
         self.lock().candidate = Some(Candidate { known, digest });
     }
 
-    /// Returns the error for a refusal by node `index`, if its `holder` does not hold the lock: it is the node's
-    /// vacancy, or it is a candidate and the node's `uptime` is too short for a grant to count.
+    /// Returns the error for a refusal by node `index`, if its `holder` does not hold the lock: it stands for the
+    /// node's pause, or it is a candidate and the node's `uptime` is too short for a grant to count.
     pub(super) fn withheld_refusal(
         &self,
         index: usize,
@@ -85,7 +85,7 @@ impl TokenState {
         let settings = &*self.config.settings;
         let settings = settings.role.slots_behind().unwrap_or(settings);
         let pause = self.pause_of(index, settings.pause_rule, uptime);
-        if let Some(left) = vacant_for(holder) {
+        if let Obstacle::Pause(left) = Obstacle::from_reply(holder) {
             let wait = pause.left().max(Some(left));
             return Some(self.withheld(index, Withheld { wait }, settings));
         }

@@ -72,20 +72,32 @@ impl Forgetting {
 /// For how long after it has learnt of that a holder may put its lease back, unless the server pauses for longer.
 pub(crate) const PUT_BACK_TIME: Duration = Duration::from_secs(1);
 
-/// Returns what a node names as the holder of a free lock that it will not grant for the time that is `left`.
-pub(crate) fn vacancy(left: Duration) -> Holder {
-    Holder::new(VACANCY, TimeLeft::For(left))
+/// What keeps a caller from a lock.
+pub(crate) enum Obstacle<H = Holder> {
+    Holder(H),
+    /// The lock is free, but the node will not grant it for this long.
+    Pause(Duration),
 }
 
-/// Returns that time, if `holder` is a [`vacancy`].
-pub(crate) fn vacant_for(holder: &Holder) -> Option<Duration> {
-    match holder.time_left() {
-        TimeLeft::For(left) if holder.token() == VACANCY => Some(left),
-        _ => None,
+/// A node's replies can only name a holder, and a wrapper may copy that by its token and its time. So a pause
+/// crosses the [`Node`](super::Node) as a holder with this token.
+const PAUSE_TOKEN: &str = "redsync:paused";
+
+impl Obstacle {
+    pub(crate) fn into_reply(self) -> Holder {
+        match self {
+            Self::Holder(holder) => holder,
+            Self::Pause(left) => Holder::new(PAUSE_TOKEN, TimeLeft::For(left)),
+        }
+    }
+
+    pub(crate) fn from_reply(holder: &Holder) -> Obstacle<&Holder> {
+        match holder.time_left() {
+            TimeLeft::For(left) if holder.token() == PAUSE_TOKEN => Obstacle::Pause(left),
+            _ => Obstacle::Holder(holder),
+        }
     }
 }
-
-const VACANCY: &str = "redsync:paused";
 
 /// The signs by which other clients on this machine see which local servers a living client has met.
 #[derive(Debug, Default)]

@@ -191,7 +191,7 @@ impl Skips<'_> {
         }
     }
 
-    /// Returns true if the run on record has failed, and somebody reads the message.
+    /// Returns true if the run on record has failed, and the call is not quiet.
     async fn has_failed(&self) -> bool {
         if !self.args.at_most_once || self.args.schedule.is_none() || self.report.quiet {
             return false;

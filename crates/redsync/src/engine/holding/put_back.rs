@@ -44,6 +44,14 @@ struct Notice {
     hold: (Instant, u32),
 }
 
+/// What one guard has done about the notices.
+pub(super) enum PutBacks {
+    /// For each node, the number of the last notice that a put-back has answered. Usually empty.
+    Answered(Vec<u32>),
+    /// This client has released the lock by its lease.
+    Never,
+}
+
 impl Notices {
     #[inline]
     pub(crate) fn count(&self) -> u32 {
@@ -144,7 +152,7 @@ impl Engine {
     pub(crate) fn never_put_back(&self, token: &Token) {
         self.renewer.for_each_guard(|guard| {
             if guard.config.claim.token == *token {
-                guard.lock().renewal.answered_notices = vec![u32::MAX; self.nodes.len()];
+                guard.lock().renewal.put_backs = PutBacks::Never;
             }
         });
     }
@@ -169,14 +177,7 @@ impl TokenState {
         if !self.has_notices() || !self.may_put_back() {
             return None;
         }
-        let answered = {
-            let inner = self.lock();
-            inner
-                .deadline
-                .filter(|_| inner.leases.is_granted_on(node))?;
-            inner.renewal.answered_notices.get(node).copied()
-        };
-        let answered = answered.unwrap_or_default().max(self.notices_before);
+        let answered = self.last_answered_notice(node)?;
 
         let (now, rule) = (self.engine.clock.now(), self.config.settings.pause_rule);
         let is_open = |notice: &Notice| match notice.cause {
@@ -187,6 +188,21 @@ impl TokenState {
         };
         let open = self.engine.notices.of(node).into_iter().filter(is_open);
         open.map(|notice| notice.cause).min()
+    }
+
+    /// Returns the number up to which notices of `node` are closed. `None` if the guard has no lease to put back there.
+    fn last_answered_notice(&self, node: usize) -> Option<u32> {
+        let inner = self.lock();
+        let is_held = inner.deadline.is_some() && inner.leases.is_granted_on(node);
+        match &inner.renewal.put_backs {
+            PutBacks::Answered(numbers) if is_held => Some(
+                numbers
+                    .get(node)
+                    .map_or_default(|it| *it)
+                    .max(self.notices_before),
+            ),
+            PutBacks::Answered(_) | PutBacks::Never => None,
+        }
     }
 
     pub(super) fn has_open_notice(&self) -> bool {
@@ -252,10 +268,10 @@ impl TokenState {
     ) -> Result<Extended, NodeFault> {
         let (known, now) = (self.engine.notices.count(), self.engine.clock.now());
         let cause = self.open_notice(index);
-        let Some(cause) =
-            cause.filter(|_| self.lock().leases.put_back(index, extension.number, now))
-        else {
-            return node.extend(claim, IfFree::Leave).await;
+        let cause = match cause {
+            // The guard refuses if it has ended meanwhile.
+            Some(cause) if self.lock().leases.put_back(index, extension.number, now) => cause,
+            _ => return node.extend(claim, IfFree::Leave).await,
         };
 
         let claim = Claim {
@@ -267,9 +283,10 @@ impl TokenState {
             events::put_back(&claim.name, node, cause.as_str());
         }
 
-        let answered = &mut self.lock().renewal.answered_notices;
-        answered.resize(self.engine.nodes.len(), 0);
-        answered[index] = answered[index].max(known);
+        if let PutBacks::Answered(numbers) = &mut self.lock().renewal.put_backs {
+            numbers.resize(self.engine.nodes.len(), 0);
+            numbers[index] = numbers[index].max(known);
+        }
         Ok(extended)
     }
 

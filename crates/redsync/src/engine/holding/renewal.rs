@@ -20,6 +20,7 @@ use crate::engine::caller::Caller;
 use crate::engine::holding::by_caller::Promise;
 use crate::engine::holding::late_replies::{IfLate, OverdueRequests};
 use crate::engine::holding::loss::{PendingLoss, wake};
+use crate::engine::holding::put_back::PutBacks;
 use crate::engine::state::{Inner, TokenState};
 use crate::error::Error;
 use crate::events;
@@ -342,8 +343,7 @@ pub(in crate::engine) struct RenewalState {
     jitter: Option<u8>,
     /// The error of the last extension, if it failed.
     pub(super) last_error: Option<Arc<Error>>,
-    /// For each node, the number of the last notice that a put-back has answered. Usually empty.
-    pub(super) answered_notices: Vec<u32>,
+    pub(super) put_backs: PutBacks,
 }
 
 #[derive(Clone, Copy)]
@@ -368,7 +368,7 @@ impl RenewalState {
             since: Instant::from_nanos(0),
             jitter: None,
             last_error: None,
-            answered_notices: Vec::new(),
+            put_backs: PutBacks::Answered(Vec::new()),
         }
     }
 

@@ -296,7 +296,7 @@ impl EarlyRecord {
         stored_in_time >= self.records.engine.quorum.majority() || self.lock.is_valid()
     }
 
-    /// Releases what was `sent`, and fails unless each node confirms that.
+    /// Releases the record that was `sent`, and fails unless each node confirms that.
     async fn remove(&self, sent: &[(Arc<dyn Node>, LockName)]) -> Result<(), Error> {
         let (records, engine) = (&self.records, &self.records.engine);
         let names_on = |node: &Arc<dyn Node>| -> Vec<LockName> {

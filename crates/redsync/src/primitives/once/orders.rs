@@ -74,7 +74,7 @@ impl StoredOrder {
     }
 }
 
-/// A job's order, as a majority of nodes has shown it to somebody who is about to change it.
+/// A job's order, as a majority of nodes has shown it before a change.
 pub(super) struct Draft {
     engine: Arc<Engine>,
     job: LockName,

@@ -48,9 +48,9 @@ async fn acquire_unless_paused(
 ) -> Result<Acquired, NodeFault> {
     let ledger = route.ledger(&claim.name).await?;
     if let Some(left) = held_back_for(route, claim)
-        && let Some(holder) = look_instead(route, claim, left).await
+        && let Some(obstacle) = look_instead(route, claim, left).await
     {
-        return Ok(Acquired::Taken(holder));
+        return Ok(Acquired::Taken(obstacle.into_reply()));
     }
     check_and_acquire(route, hints, claim, Some(ledger)).await
 }

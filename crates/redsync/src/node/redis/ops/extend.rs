@@ -13,6 +13,7 @@ use crate::node::redis::dialect::replies::{
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect};
+use crate::node::watch::Forgetting;
 use crate::node::{Claim, Extended, IfFree, NodeFault, Purpose, Remedy};
 
 pub(crate) async fn extend_lease(
@@ -32,15 +33,18 @@ async fn extend_alone(
     claim: &Claim,
     if_free: IfFree,
 ) -> Result<Extended, NodeFault> {
+    let mode = match claim.purpose {
+        Purpose::PutBack(Forgetting::Flush) => PUT_BACK_AFTER_FLUSH,
+        Purpose::PutBack(_) => PUT_BACK,
+        _ if if_free == IfFree::Retake => RETAKE,
+        _ => LEAVE,
+    };
     let (fence, retention) = fence_arguments(claim.fence);
     let arguments = |command: Command| {
         let command = command
             .arg(claim.token.as_str())
             .number(claim.expiry.as_millis())
-            .number(match claim.purpose {
-                Purpose::PutBack(cause) => 2 + u64::from(cause.is_flush()),
-                _ => (if_free == IfFree::Retake).into(),
-            })
+            .arg(mode)
             .number(fence)
             .number(retention);
         if claim.purpose.keeps_later_end() {
@@ -144,7 +148,12 @@ async fn extend_in_batch(
     let batch = add_to_batch(route, &claim.name, Effect::Grants, |keys, arguments| {
         let lock_keys = Keys::new(&claim.name);
         let keys = keys.joined(&lock_keys.lease());
-        let kind = [["e", "x"], ["b", "p"]][usize::from(puts_back)][usize::from(fence > 0)];
+        let kind = match (claim.purpose, fence) {
+            (Purpose::PutBack(_), 0) => BATCHED_PUT_BACK,
+            (Purpose::PutBack(_), _) => BATCHED_FENCED_PUT_BACK,
+            (_, 0) => BATCHED_RENEWAL,
+            _ => BATCHED_FENCED_RENEWAL,
+        };
         let arguments = arguments
             .arg(kind)
             .arg(claim.token.as_str())
@@ -181,11 +190,23 @@ pub(crate) fn plain_extension(claim: &Claim, ledger: Ledger) -> Command {
         ledger.call(&scripts::EXTEND, &[keys.lease()], true)
     };
 
-    // The three zeros mean: do not retake a free lock, no fence, no retention.
+    // The zeros mean no fence, and no retention.
     script
         .arg(claim.token.as_str())
         .number(claim.expiry.as_millis())
-        .number(0)
+        .arg(LEAVE)
         .number(0)
         .number(0)
 }
+
+// What `extend.lua` does with a free lock.
+const LEAVE: &str = "0";
+const RETAKE: &str = "1";
+const PUT_BACK: &str = "2";
+const PUT_BACK_AFTER_FLUSH: &str = "3";
+
+// The kinds of request in `batch.lua`.
+const BATCHED_RENEWAL: &str = "e";
+const BATCHED_FENCED_RENEWAL: &str = "x";
+const BATCHED_PUT_BACK: &str = "b";
+const BATCHED_FENCED_PUT_BACK: &str = "p";

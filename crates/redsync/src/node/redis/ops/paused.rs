@@ -12,8 +12,8 @@ use crate::node::redis::dialect::replies::{parse_inspection, unexpected};
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::Command;
-use crate::node::watch::{PUT_BACK_TIME, vacancy};
-use crate::node::{Claim, Entered, Holder, Look, NodeFault, Place, Placed, Purpose};
+use crate::node::watch::{Obstacle, PUT_BACK_TIME};
+use crate::node::{Claim, Entered, Look, NodeFault, Place, Placed, Purpose};
 use crate::protocol::timetable::CLOCK_MARGIN;
 use crate::protocol::{LockName, Pause, Token, Uptime};
 
@@ -28,15 +28,14 @@ pub(super) fn held_back_for(route: &Route, claim: &Claim) -> Option<Duration> {
     route.single().filter(|_| is_caller)?.held_back_for(rule)
 }
 
-/// Returns who is in the way of `claim` while so much of the pause is `left`: a real holder, or else the
-/// [`vacancy`]. `None` if the token has the lease already.
-pub(super) async fn look_instead(route: &Route, claim: &Claim, left: Duration) -> Option<Holder> {
+/// Returns what is in the way of `claim` while so much of the pause is `left`. `None` if the token has the lease already.
+pub(super) async fn look_instead(route: &Route, claim: &Claim, left: Duration) -> Option<Obstacle> {
     // A user that was set up for another library may lock, and yet not inspect.
     let look = inspect(route, &claim.name).await.unwrap_or_default();
     obstacle(look, &[claim], left)
 }
 
-fn obstacle(look: Look, claims: &[&Claim], left: Duration) -> Option<Holder> {
+fn obstacle(look: Look, claims: &[&Claim], left: Duration) -> Option<Obstacle> {
     let mut holders = look.holder.iter().chain(&look.readers);
     if holders.any(|holder| claims.iter().any(|it| it.token.as_str() == holder.token())) {
         return None;
@@ -45,48 +44,64 @@ fn obstacle(look: Look, claims: &[&Claim], left: Duration) -> Option<Holder> {
     let holder = look
         .holder
         .filter(|it| !(are_readers && it.token() == Token::READERS));
-    Some(holder.unwrap_or_else(|| vacancy(left)))
+    Some(holder.map_or(Obstacle::Pause(left), Obstacle::Holder))
 }
 
 /// What a pause leaves of a request to enter the queue.
 pub(super) enum Entry {
     Usual,
-    /// The waiters take their places, but nobody gets the lease. They ask again after the first time. The
-    /// second is what is left of the pause.
-    WithoutGrant(Duration, Duration),
+    /// The waiters take their places, but nobody gets the lease.
+    WithoutGrant {
+        /// When they ask again.
+        again: Duration,
+        /// What is left of the pause.
+        left: Duration,
+    },
     /// Nothing is written.
     Answered(Entered),
 }
 
+impl Entry {
+    fn without_grant_for(left: Duration) -> Self {
+        let again = left + CLOCK_MARGIN;
+        Self::WithoutGrant { again, left }
+    }
+}
+
 /// Decides on `places`, of which there is at least one.
-///
-/// Waiters join the queue only at the end of the pause, which keeps their order. Each may find that end a
-/// second later than another, because a server counts its uptime in whole seconds. So they join 1.4 s before, which
-/// leaves some time for one that is late.
 pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
     let claims: Vec<&Claim> = places.iter().map(|place| &place.claim).collect();
-    // The others get a grant that does not count, and ask again as usual.
-    let left = claims.iter().map(|claim| held_back_for(route, claim)).min();
-    let Some(left) = left.flatten() else {
-        return if claims.iter().any(|claim| claim.purpose == Purpose::Rejoin) {
-            Entry::WithoutGrant(ASK_AGAIN, PUT_BACK_TIME)
-        } else if let Some(left) = claims.iter().map(|it| settling(route, it)).min().flatten() {
-            Entry::WithoutGrant(left + CLOCK_MARGIN, left)
-        } else {
-            Entry::Usual
-        };
+    // `None` is the least, so a request is held back only if all its waiters are.
+    let shortest = |time: fn(&Route, &Claim) -> Option<Duration>| {
+        claims.iter().map(|it| time(route, it)).min()?
     };
 
-    if let Some(until_joining) = left.checked_sub(Duration::from_millis(1_400))
-        && let Ok(look) = Box::pin(inspect(route, &places[0].claim.name)).await
-        && let Some(micros) = look.micros
-        && let Some(holder) = obstacle(look, &claims, left)
-    {
-        let mut entered = Entered::new(vec![Placed::Queued(1); places.len()], holder, micros);
-        entered.held_back_for = Some(until_joining);
-        return Entry::Answered(entered);
+    if let Some(left) = shortest(held_back_for) {
+        let answer = Box::pin(answer_without_entry(route, &claims, left)).await;
+        answer.map_or(Entry::without_grant_for(left), Entry::Answered)
+    } else if claims.iter().any(|claim| claim.purpose == Purpose::Rejoin) {
+        Entry::WithoutGrant {
+            again: ASK_AGAIN,
+            left: PUT_BACK_TIME,
+        }
+    } else {
+        shortest(settling).map_or(Entry::Usual, Entry::without_grant_for)
     }
-    Entry::WithoutGrant(left + CLOCK_MARGIN, left)
+}
+
+/// Answers waiters from a look at the lock, unless it is time for them to join the queue.
+async fn answer_without_entry(route: &Route, claims: &[&Claim], left: Duration) -> Option<Entered> {
+    /// Waiters join so long before the pause ends. Each may find that end a second later than another, and all
+    /// must have their places by the first one's end.
+    const JOINING: Duration = Duration::from_millis(1_400);
+
+    let until_joining = left.checked_sub(JOINING)?;
+    let look = inspect(route, &claims[0].name).await.ok()?;
+    let micros = look.micros?;
+    let holder = obstacle(look, claims, left)?.into_reply();
+    let mut entered = Entered::new(vec![Placed::Queued(1); claims.len()], holder, micros);
+    entered.held_back_for = Some(until_joining);
+    Some(entered)
 }
 
 /// Returns for how long a waiter with a fence still asks for no grant, although the pause is over.

@@ -3,7 +3,10 @@
 //! The connection also serves the program. A command without a key may go to every shard of a cluster, and
 //! makes twemproxy close the connection. So each question is a script with a lock's key, if one is known.
 
-use std::sync::{Arc, OnceLock};
+use std::mem::DropGuard;
+use std::sync::OnceLock;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::sync::SetOnce;
 
@@ -21,8 +24,8 @@ use crate::sync::join_all;
 #[derive(Default)]
 pub(super) struct OwnServer {
     ledger: SetOnce<Ledger>,
-    /// Each caller that waits for the ledger holds a clone, so that the reference count gives its place.
-    callers: Arc<()>,
+    /// The number of callers that wait for the ledger.
+    callers: AtomicUsize,
     /// The first lock that a caller has named.
     first_lock: OnceLock<LockName>,
 }
@@ -44,8 +47,9 @@ impl OwnServer {
         if let Some(name) = name {
             self.first_lock.get_or_init(|| name.clone());
         }
-        let turn = Arc::strong_count(&self.callers).ilog2();
-        let _caller = Arc::clone(&self.callers);
+        let place = self.callers.fetch_add(1, Relaxed) + 1;
+        let _leave = DropGuard::new(&self.callers, |callers| _ = callers.fetch_sub(1, Relaxed));
+        let turn = place.ilog2();
         let own_question = async {
             if turn > 0 {
                 tokio::time::sleep(RequestTimeout::LEAST * turn).await;

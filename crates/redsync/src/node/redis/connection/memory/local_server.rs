@@ -8,7 +8,7 @@ use crate::node::redis::config::endpoint::Endpoint;
 use crate::sys::signs::{self, Sign};
 
 /// One run of a server on this machine.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LocalServer {
     /// How the signs of all servers at its address begin.
     place: String,

@@ -45,7 +45,7 @@ struct State {
     watchers: Vec<(Weak<dyn Watcher>, usize)>,
     /// The server's count of flushes, as far as the clients have heard of them. `None` if they hear of none.
     flushes: Option<u64>,
-    /// How often they have been told of a loss.
+    /// The number of losses that have been reported to the clients.
     notices: u32,
 }
 
@@ -104,13 +104,12 @@ impl ServerWatch {
         account: &Account,
     ) -> Result<Evidence, NodeFault> {
         let mut evidence = Evidence::default();
-        let local = || LocalServer::at(endpoint, peer, info.run_id());
         let (mode, prefix) = {
             let mut state = self.state.lock();
             let Some(mode) = state.mode.filter(|_| self.may_grant(info)) else {
                 return Ok(evidence);
             };
-            evidence.unchecked = local();
+            evidence.unchecked = LocalServer::at(endpoint, peer, info.run_id());
             evidence.is_local = evidence.unchecked.is_some();
             evidence.is_first = evidence.is_local;
             state.first_met = state.first_met.take().or(evidence.unchecked.clone());
@@ -122,7 +121,7 @@ impl ServerWatch {
             .started()
             .is_some_and(|at| at.elapsed() > PauseRule::LONGEST);
         if mode == PauseMode::Unattended || (mode == PauseMode::Default && !is_old) {
-            evidence.read_signs();
+            evidence.is_first = evidence.unchecked.take().is_some_and(|it| it.is_first());
         }
         if mode != PauseMode::Off && self.failover == Failover::Never {
             evidence.promotion = date_primary(open, (info, stats), &prefix, account).await?;
@@ -145,39 +144,29 @@ impl ServerWatch {
 
         let flushes = info.flushes().filter(|_| evidence.hears_flushes);
         let heard_of = std::mem::replace(&mut state.flushes, flushes);
+        let has_missed_flush = heard_of.is_some() && flushes > heard_of;
         evidence.silence = info.silent_address.map(|it| (it, TimerInstant::now()));
-        let cause = match state.known.take() {
+
+        let (evidence, loss) = match state.known.take() {
             Some((earlier, known)) if info.continues(&earlier) => {
-                let promotion = known.promotion.or_older(evidence.promotion);
-                // A run id that the client has reached before needs no new pause.
-                let silence = if info.run_id().is_empty() {
-                    evidence.silence
-                } else {
-                    evidence.silence.and(known.silence)
-                };
-                evidence = Evidence {
-                    promotion,
-                    silence,
-                    ..known
-                };
-                (heard_of.is_some() && flushes > heard_of).then_some(Forgetting::Flush)
+                let flush = has_missed_flush.then_some(Forgetting::Flush);
+                (known.updated_by(&evidence, &info), flush)
             }
-            None if !info.was_replica() => None,
+            None if !info.was_replica() => (evidence, None),
             _ => {
-                (evidence.is_first, evidence.unchecked) = (false, None);
-                evidence.is_witnessed = true;
-                evidence.promotion = evidence.promotion.witnessed(info.was_replica());
-                Some(
-                    evidence
-                        .promotion
-                        .date()
-                        .map_or(Forgetting::Restart, |_| Forgetting::Promotion),
-                )
+                let evidence = evidence.witnessed(&info);
+                let cause = match evidence.promotion.date() {
+                    Some(_) => Forgetting::Promotion,
+                    None => Forgetting::Restart,
+                };
+                (evidence, Some(cause))
             }
         };
         state.known = Some((info, evidence));
         drop(state);
-        cause.inspect(|cause| self.tell(*cause));
+        if let Some(cause) = loss {
+            self.tell(cause);
+        }
     }
 
     /// Records that the server has announced a flush.
@@ -230,11 +219,24 @@ impl ServerWatch {
             .filter_map(|(it, node)| Some((it.upgrade()?, node)))
     }
 
-    /// Completes the evidence for a job, whose records last longer than any pause.
+    /// Reads the signs for a server that was too old for any pause, because a job's records last longer.
     pub(crate) fn look_far_back(&self) {
-        let state = &mut *self.state.lock();
-        if let (Some(PauseMode::Default), Some((_, evidence))) = (state.mode, &mut state.known) {
-            evidence.read_signs();
+        let unchecked = |state: &State| {
+            let (_, evidence) = state.known.as_ref()?;
+            evidence
+                .unchecked
+                .clone()
+                .filter(|_| state.mode == Some(PauseMode::Default))
+        };
+        let Some(server) = unchecked(&self.state.lock()) else {
+            return;
+        };
+        // Without the lock, because this is slow. The client may reach another server meanwhile.
+        let is_first = server.is_first();
+        if let Some((_, evidence)) = &mut self.state.lock().known
+            && evidence.unchecked.take_if(|it| *it == server).is_some()
+        {
+            evidence.is_first = is_first;
         }
     }
 
@@ -282,9 +284,29 @@ impl ServerWatch {
 }
 
 impl Evidence {
-    fn read_signs(&mut self) {
-        if let Some(server) = self.unchecked.take() {
-            self.is_first = server.is_first();
+    /// Adds what a `later` handshake has shown of the same primary.
+    fn updated_by(self, later: &Self, info: &ServerInfo) -> Self {
+        // A run id that the client has reached before needs no new pause.
+        let silence = if info.run_id().is_empty() {
+            later.silence
+        } else {
+            later.silence.and(self.silence)
+        };
+        Self {
+            promotion: self.promotion.or_older(later.promotion),
+            silence,
+            ..self
+        }
+    }
+
+    /// Adds that the client has just seen this server take over.
+    fn witnessed(self, info: &ServerInfo) -> Self {
+        Self {
+            is_first: false,
+            unchecked: None,
+            is_witnessed: true,
+            promotion: self.promotion.witnessed(info.was_replica()),
+            ..self
         }
     }
 }

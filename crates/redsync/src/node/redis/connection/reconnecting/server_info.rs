@@ -28,6 +28,18 @@ impl ReconnectingConnection {
         Ok(self.known_info())
     }
 
+    /// Completes the evidence that a caller of the uptime needs next. It leaves a replica, because only a
+    /// handshake shows its promotion.
+    pub(crate) fn prepare_uptime(&self) {
+        if self.may_fail_over() {
+            return;
+        }
+        self.shared.dialler.watch.look_far_back();
+        if self.known_info().is_some_and(|known| known.is_replica()) {
+            self.disconnect();
+        }
+    }
+
     /// Returns how long the current server has certainly remembered every lease. `None` if that
     /// takes a round trip.
     pub(crate) fn known_uptime(&self) -> Option<Uptime> {
@@ -40,13 +52,8 @@ impl ReconnectingConnection {
                 .filter(|uptime| *uptime != Uptime::Unknown);
         }
 
-        self.shared.dialler.watch.look_far_back();
-
         // The last INFO is available even if the connection has just broken.
         let known = self.known_info()?;
-        if known.is_replica() {
-            self.disconnect();
-        }
         self.shared
             .was_genuine
             .load(Ordering::Relaxed)
@@ -62,6 +69,7 @@ impl ReconnectingConnection {
     fn read_uptime(&self) -> Cold<'_, Result<Uptime, NodeFault>> {
         Box::pin(async move {
             let connection = self.connection().await?;
+            self.prepare_uptime();
             if let Some(uptime) = self.known_uptime() {
                 return Ok(uptime);
             }

@@ -4,9 +4,10 @@
 --
 -- KEYS     as in lib/queue.lua
 -- ARGV[1]  the waiters' contact; see lib/queue.lua
--- ARGV[2]  '1': a token that has the lease yields it; '0': it keeps the lease; '2': the same, but
---          nobody is granted one, and the holder of a free name is ''; '3': as '2' if the name is free
---          and no token has an entry, as after a flush, and otherwise as '0'
+-- ARGV[2]  '0': a token that has the lease keeps it
+--          '1': such a token yields it
+--          '2': as '0', but the script grants no lease, and names '' as the holder of a free name
+--          '3': as '2' if the name is free and no token has an entry, as after a flush; otherwise as '0'
 -- ARGV[3…] six for each token: token, expiry in milliseconds, ticket, round, proposed fence or 0,
 --          retention of the fence counter in milliseconds
 -- Reply    {holder's token, milliseconds left or -1, microseconds of this server's clock, and one
