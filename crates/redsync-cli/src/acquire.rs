@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use redsync::inspect::{Holder, Inspection, TimeLeft};
 use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_process};
 use redsync::{Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Token, Wait};
-use redsync_proto::words::Message;
 use redsync_proto::words::in_words;
+use redsync_proto::words::{Message, quoted};
 use redsync_proto::{PauseOption, PauseRule};
 use tokio::time::{sleep, timeout};
 
@@ -188,7 +188,8 @@ pub(crate) async fn acquire_slots(
     Err(match holder {
         Some(holder) => failure.with_message(
             Message::new(format!(
-                "semaphore {name:?} has free slots, but {holder} {HOLDS_THE_NAME}"
+                "semaphore {} has free slots, but {holder} {HOLDS_THE_NAME}",
+                quoted(name)
             ))
             .with_fix("pass --slots everywhere, or use two names"),
         ),
@@ -494,8 +495,9 @@ impl<'a> Waiting<'a> {
             let holder = inspection.ok().and_then(|inspection| inspection.holder());
             if let Some(holder) = holder.filter(Holder::seems_no_lock) {
                 let message = format!(
-                    "waiting for lock {name:?}, but {}",
-                    self.advice_on_foreign_key(name)
+                    "waiting for lock {name}, but {}",
+                    self.advice_on_foreign_key(name),
+                    name = quoted(name)
                 );
                 let warning = Warning {
                     message,
@@ -594,7 +596,8 @@ impl<'a> Waiting<'a> {
     fn advice_on_foreign_key(&self, name: &str) -> String {
         let key = format!("{}{name}", self.client.prefix);
         format!(
-            "the key {key:?} seems to be no lock; if it is other data, use another name or --prefix"
+            "the key {} seems to be no lock; if it is other data, use another name or --prefix",
+            quoted(&key)
         )
     }
 }

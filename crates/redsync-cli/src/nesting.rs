@@ -7,6 +7,7 @@
 use std::env;
 
 use redsync::{LockName, Token};
+use redsync_proto::words::quoted;
 use serde_json::{Value, json};
 
 use crate::exit::Exit;
@@ -94,7 +95,8 @@ pub(crate) async fn refuse_deadlock(client: &Client, name: &str) -> Result<(), F
             Exit::Usage,
             "would_deadlock",
             format!(
-                "lock {name:?} is held by an enclosing `redsync run`: waiting for it would deadlock (see REDSYNC_HELD in `man redsync`)"
+                "lock {} is held by an enclosing `redsync run`: waiting for it would deadlock (see REDSYNC_HELD in `man redsync`)",
+                quoted(name)
             ),
         )),
         _ => Ok(()),

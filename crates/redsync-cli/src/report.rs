@@ -9,7 +9,7 @@ use std::time::Duration;
 use redsync::node::NodeFault;
 use redsync::redis::Severity;
 use redsync::{Error, ErrorKind, InvalidLease, NodeError, Remedy};
-use redsync_proto::words::{Message, shortened};
+use redsync_proto::words::{Message, clean, shortened};
 use serde_json::{Value, json};
 
 use crate::exit::Exit;
@@ -419,13 +419,10 @@ pub(crate) fn millis(duration: Duration) -> Value {
     json!(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Replaces control characters: a line break would split the message, and others could change the
-/// terminal.
+/// Replaces control characters, because a line break would split the message. Escapes those that could
+/// reorder or hide its text.
 pub(crate) fn one_line(message: &str) -> String {
-    message
-        .chars()
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .collect()
+    clean(&message.replace(char::is_control, " "), usize::MAX)
 }
 
 /// Leaves room for the longest name of a lock, and for a command that grants permissions.

@@ -274,6 +274,7 @@ fn a_call_at_a_time_that_only_a_year_as_the_sixth_field_gives_is_refused() {
     for meant in [
         ambiguous.trim_end_matches('*'),
         &format!("{ambiguous} *"),
+        &format!("TZ=UTC * * {hour} * 1-7 0-6"),
         "*/10 * * * * *",
     ] {
         call(meant).exits(0);

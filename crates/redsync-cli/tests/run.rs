@@ -210,3 +210,36 @@ fn run_keeps_signals_ignored_for_nohup() {
     fs::write(go, "go\n").unwrap();
     running.outcome().exits(5);
 }
+
+#[test]
+fn messages_keep_vowel_signs_and_escape_what_reorders_text() {
+    let machine = Machine::new();
+    for (name, shown) in [
+        ("สำรองข้อมูล", "\"สำรองข้อมูล\""),
+        ("a\u{202e}\"b", r#""a\u{202e}\"b""#),
+    ] {
+        let _holder = machine.hold(name);
+        machine
+            .redsync(["run", "--try", name, "true"])
+            .stderr_has(shown);
+        machine.redsync(["ask", name]).stdout_has(shown);
+    }
+    let path = machine.redsync([
+        "run",
+        "--node",
+        "sqlite:///dev/null/a\u{202e}b/locks.db",
+        "job",
+        "true",
+    ]);
+    assert!(
+        path.stderr.contains("/dev/null/a") && !path.stderr.contains('\u{202e}'),
+        "{path}"
+    );
+}
+
+#[test]
+fn the_value_of_the_restart_guard_may_be_in_capitals() {
+    Machine::new()
+        .run_sh("--restart-guard OFF job", "true")
+        .exits(0);
+}

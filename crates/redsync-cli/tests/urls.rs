@@ -94,3 +94,10 @@ fn the_advice_for_several_hosts_in_one_node_option_works() {
 
     followed.exits(0);
 }
+
+#[test]
+fn an_unknown_parameter_gets_the_list_of_all_that_redsync_takes() {
+    let outcome = Machine::with_urls("redis://127.0.0.1:1?restart_gaurd=off").run_sh("job", "true");
+    outcome.exits(64);
+    outcome.stderr_has("replicas, restart_guard, tls");
+}

@@ -11,6 +11,7 @@ mod topic;
 
 use alloc::format;
 use alloc::string::String;
+use core::fmt::{self, Write};
 use core::time::Duration;
 
 pub use self::message::Message;
@@ -87,6 +88,21 @@ pub fn clean(text: &str, most: usize) -> String {
     }
 
     cleaned
+}
+
+/// Shows a user's `text` in double quotes. It escapes as `{:?}` does, but leaves accents and vowel signs.
+pub fn quoted(text: &str) -> impl fmt::Display + '_ {
+    fmt::from_fn(move |f| {
+        f.write_char('"')?;
+        for letter in text.chars() {
+            if matches!(letter, '"' | '\\') || shell::is_hidden(letter) {
+                write!(f, "{}", letter.escape_default())?;
+            } else {
+                f.write_char(letter)?;
+            }
+        }
+        f.write_char('"')
+    })
 }
 
 /// Returns false for control characters, and for invisible ones that reorder or hide their neighbours,

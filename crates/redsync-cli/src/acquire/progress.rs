@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use redsync::Token;
 use redsync::inspect::{Inspection, LockState};
 use redsync::{Error, NodeError};
-use redsync_proto::words::in_words;
+use redsync_proto::words::{in_words, quoted};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -69,7 +69,7 @@ impl Waiting<'_> {
                     let advice = self
                         .long_pause()
                         .map_or_default(|it| format!("{}; {}", it.reason, it.fix));
-                    let message = format!("waiting for lock {name:?}: {withheld}{advice}");
+                    let message = format!("waiting for lock {}: {withheld}{advice}", quoted(name));
                     report.note("withheld", &message);
                 } else if is_due {
                     self.log_obstacle(name, inspection, waited, report);
@@ -109,7 +109,10 @@ impl Waiting<'_> {
 
         report.note_with(
             "waiting",
-            &format!("still waiting for lock {name:?} after {so_far}: {why}"),
+            &format!(
+                "still waiting for lock {} after {so_far}: {why}",
+                quoted(name)
+            ),
             facts,
         );
     }

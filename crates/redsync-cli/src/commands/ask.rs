@@ -2,6 +2,7 @@
 //! for it on the nodes, and does not wait for the release.
 
 use redsync::LockOptions;
+use redsync_proto::words::quoted;
 use serde_json::json;
 
 use crate::cli::AskArgs;
@@ -21,12 +22,16 @@ pub(crate) async fn ask(client: &Client, args: &AskArgs, report: &Report) -> Res
     let is_first_request = mutex.request_release(&holder, &args.reason).await?;
 
     let (text, outcome) = if is_first_request {
-        (format!("asked {holder} to release lock {name:?}"), "asked")
+        (
+            format!("asked {holder} to release lock {}", quoted(name)),
+            "asked",
+        )
     } else {
         (
             format!(
-                "{holder} has already been asked to release lock {name:?}; the first reason is \
-                 kept for a minute"
+                "{holder} has already been asked to release lock {}; the first reason is \
+                 kept for a minute",
+                quoted(name)
             ),
             "asked_already",
         )

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use redsync::{Error, Guards};
-use redsync_proto::words::{Message, bare};
+use redsync_proto::words::{Message, bare, quoted};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{FileType, fstat};
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ pub(crate) async fn hold(
         biased;
         _ = &mut closed => {
             let message = format!("stdin closed, or `release` was read from it, before redsync \
-                                   acquired lock {name:?}");
+                                   acquired lock {}", quoted(name));
             return Err(Failure::new(Exit::Failure, "stdin_closed", message));
         }
         guard = acquire(client, name, &args.acquire, policy, signals, report) => guard?,
@@ -59,7 +59,7 @@ pub(crate) async fn hold(
         return Err(Failure::new(
             Exit::Lost,
             "lost",
-            format!("lock {name:?} was lost before redsync reported it"),
+            format!("lock {} was lost before redsync reported it", quoted(name)),
         ));
     }
 
@@ -123,7 +123,10 @@ pub(crate) async fn hold(
             let why = with_next_step(&error);
             report.warning(
                 "not_released",
-                &format!("lock {name:?} may stay taken until it expires: {why}"),
+                &format!(
+                    "lock {} may stay taken until it expires: {why}",
+                    quoted(name)
+                ),
             );
         }
     }
@@ -185,7 +188,10 @@ async fn signal_at_terminal(name: &str, signals: &mut Signals, report: &Report) 
         }
         report.note(
             "still_held",
-            &format!("received a signal, but still holds lock {name:?} until stdin closes"),
+            &format!(
+                "received a signal, but still holds lock {} until stdin closes",
+                quoted(name)
+            ),
         );
     }
 }
@@ -206,7 +212,7 @@ async fn report_risks(name: &str, guards: &Guards, expiry: Duration) -> ! {
 }
 
 fn report_loss(name: &str, left: Duration, why: Message) -> Failure {
-    let message = why.preceded_by(format!("lock {name:?} was lost: "));
+    let message = why.preceded_by(format!("lock {} was lost: ", quoted(name)));
     let mut lost = event("lost", name, left);
     lost["message"] = json!(message.to_string());
     // A program that has closed the pipe learns of the loss from the exit code.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use redsync::Error;
 use redsync::inspect::{Job, JobState, Search};
+use redsync_proto::words::quoted;
 use serde_json::{Value, json};
 
 use super::ls::report_omissions;
@@ -54,7 +55,7 @@ pub(crate) async fn jobs(
     for pattern in &unmatched {
         let problem = match pattern.as_str() {
             EVERYTHING => "there is no scheduled job".to_owned(),
-            pattern => format!("no scheduled job matches {pattern:?}"),
+            pattern => format!("no scheduled job matches {}", quoted(pattern)),
         };
         let message = format!(
             "{problem} (only jobs with --schedule are listed); redsync asked {}",
@@ -142,13 +143,13 @@ async fn forget(client: &Client, name: &str, report: &Report) -> Result<Exit, Fa
         let failure = Failure::new(
             Exit::Failure,
             "no_job",
-            format!("there is no scheduled job {name:?}"),
+            format!("there is no scheduled job {}", quoted(name)),
         );
         return Err(client.with_location(failure));
     }
 
     if report.json || !report.quiet {
-        let text = format!("job {name:?} is off the list until it next starts");
+        let text = format!("job {} is off the list until it next starts", quoted(name));
         report.result(text, || json!({ "name": name, "forgotten": true }))?;
     }
     Ok(Exit::Success)

@@ -5,7 +5,7 @@ use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
 use redsync::{Guard, Guards};
-use redsync_proto::words::in_words;
+use redsync_proto::words::{in_words, quoted};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
@@ -57,7 +57,7 @@ pub(crate) async fn lead(
             .map_or_default(|term| format!(" in term {term}"));
         report.outcome(
             "leads",
-            &format!("this candidate leads {:?}{term}", run.name),
+            &format!("this candidate leads {}{term}", quoted(&run.name)),
         );
 
         restore_signal_mask();
@@ -97,9 +97,9 @@ pub(crate) async fn lead(
 
                 let pause = backoff.next_pause(began.elapsed());
                 let message = format!(
-                    "the command has ended ({status}), so the next candidate leads {:?}; this one campaigns \
+                    "the command has ended ({status}), so the next candidate leads {}; this one campaigns \
                      again in {}",
-                    run.name,
+                    quoted(&run.name),
                     in_words(pause)
                 );
                 if status.success() {

@@ -2,6 +2,7 @@
 //! change; otherwise the first state also decides the exit code.
 
 use redsync::inspect::LeaderState;
+use redsync_proto::words::quoted;
 use serde_json::{Value, json};
 
 use crate::cli::LeaderArgs;
@@ -36,7 +37,7 @@ pub(crate) async fn leader(
         return Ok(match state {
             LeaderState::Led(_) => Exit::Success,
             LeaderState::Vacant => {
-                report.outcome("vacant", &format!("no candidate leads {name:?}"));
+                report.outcome("vacant", &format!("no candidate leads {}", quoted(name)));
                 Exit::Failure
             }
             _ => {
@@ -49,7 +50,7 @@ pub(crate) async fn leader(
                 };
                 report.outcome(
                     "unknown",
-                    &format!("it is not clear who leads {name:?}: {why}"),
+                    &format!("it is not clear who leads {}: {why}", quoted(name)),
                 );
                 Exit::from_remedy(inspection.remedy())
             }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use redsync::{OrderRefusal, Ordered};
-use redsync_proto::words::in_words;
 use redsync_proto::words::shell::for_shell;
+use redsync_proto::words::{in_words, quoted};
 use serde_json::json;
 
 use crate::cli::JobsArgs;
@@ -72,8 +72,9 @@ pub(super) async fn order(
 
     if ordered.next.is_none() {
         let message = format!(
-            "the nodes know no job {name:?}; unless it is new or they have lost their data, check the name; redsync asked {}",
-            client.location()
+            "the nodes know no job {name}; unless it is new or they have lost their data, check the name; redsync asked {}",
+            client.location(),
+            name = quoted(name)
         );
         report.warning("no_job", &message);
     }
@@ -95,23 +96,30 @@ pub(super) async fn order(
 
 fn describe(wish: Wish, name: &str, ordered: &Ordered) -> String {
     let run = match ordered.scheduled {
-        Some(time) => format!("the run of {name:?} for {}", moment(time)),
-        None => format!("the last run of {name:?}"),
+        Some(time) => format!(
+            "the run of {name} for {}",
+            moment(time),
+            name = quoted(name)
+        ),
+        None => format!("the last run of {}", quoted(name)),
     };
     let pause = (ordered.paused_until).map(|until| format!("is paused until {}", moment(until)));
 
     let mut parts = vec![match (wish, &pause) {
         _ if ordered.next.is_none() => {
-            format!("the order is stored, in case a machine remembers a job {name:?}")
+            format!(
+                "the order is stored, in case a machine remembers a job {}",
+                quoted(name)
+            )
         }
         (Wish::Retry, _) if ordered.is_due && ordered.scheduled.is_none() => {
-            format!("job {name:?} is due")
+            format!("job {} is due", quoted(name))
         }
         (Wish::Retry, _) if ordered.is_due => format!("{run} is due again"),
         (Wish::Retry, _) => format!("{run} no longer counts, but the job is not due"),
         (Wish::Skip, _) => format!("{run} is skipped"),
-        (Wish::Pause(_), Some(pause)) => format!("job {name:?} {pause}"),
-        (Wish::Pause(_) | Wish::Resume, _) => format!("job {name:?} is not paused"),
+        (Wish::Pause(_), Some(pause)) => format!("job {} {pause}", quoted(name)),
+        (Wish::Pause(_) | Wish::Resume, _) => format!("job {} is not paused", quoted(name)),
     }];
     if let (Wish::Retry | Wish::Skip, Some(pause)) = (wish, pause) {
         parts.push(format!("otherwise the job {pause}"));
@@ -137,19 +145,25 @@ fn explain(refusal: OrderRefusal, client: &Client, name: &str) -> Failure {
     match refusal {
         OrderRefusal::NoSchedule => failure(
             "no_schedule",
-            format!("job {name:?} uses --every, so it has no scheduled run to skip"),
+            format!(
+                "job {} uses --every, so it has no scheduled run to skip",
+                quoted(name)
+            ),
         )
         .with_fix("use --pause with --for"),
         OrderRefusal::Running => failure(
             "running",
-            format!("job {name:?} is running, and may yet succeed"),
+            format!("job {} is running, and may yet succeed", quoted(name)),
         )
         .with_fix("retry it when it has failed"),
         OrderRefusal::Succeeded => failure(
             "succeeded",
-            format!("the last run of {name:?} has succeeded"),
+            format!("the last run of {} has succeeded", quoted(name)),
         )
         .with_fix("to do its work once more, use `redsync run` with the same name"),
-        _ => client.with_location(failure("no_job", format!("there is no job {name:?}"))),
+        _ => client.with_location(failure(
+            "no_job",
+            format!("there is no job {}", quoted(name)),
+        )),
     }
 }

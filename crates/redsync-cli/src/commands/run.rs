@@ -7,6 +7,7 @@ use std::process::ExitStatus;
 use std::task::Poll;
 
 use redsync::{Error, ErrorKind, Guards, LockName, LostSignals, NodeError};
+use redsync_proto::words::quoted;
 
 use crate::acquire::{HoldPolicy, acquire, acquire_all, acquire_slots};
 use crate::cli::{OnLost, RunArgs};
@@ -162,7 +163,10 @@ pub(crate) async fn exit(
             let name = error.name().map_or(&*args.name, LockName::as_str);
             report.warning(
                 "lost",
-                &format!("lock {name:?} was lost while the command ran: {why}"),
+                &format!(
+                    "lock {} was lost while the command ran: {why}",
+                    quoted(name)
+                ),
             );
             Ok(match args.on_lost {
                 OnLost::Terminate => Exit::Lost,
@@ -174,8 +178,9 @@ pub(crate) async fn exit(
             report.warning(
                 "not_released",
                 &format!(
-                    "the command has ended, but lock {name:?} may stay taken until it expires: {}",
-                    with_next_step(&error)
+                    "the command has ended, but lock {name} may stay taken until it expires: {}",
+                    with_next_step(&error),
+                    name = quoted(name)
                 ),
             );
             Ok(Exit::Command(status))

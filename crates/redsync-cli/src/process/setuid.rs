@@ -7,6 +7,8 @@ use std::os::unix::fs::MetadataExt;
 
 use rustix::process::geteuid;
 
+use redsync_proto::words::quoted;
+
 use crate::process::search_path;
 use crate::report::Report;
 use crate::sys;
@@ -27,8 +29,9 @@ pub(crate) fn warn_if_setuid(command: &[OsString], report: &Report) {
         format!("user {owner}")
     };
     let message = format!(
-        "command {program:?} runs as {user} (setuid): redsync may be unable to end it if the lock \
-         is lost; run redsync itself as {user} instead"
+        "command {} runs as {user} (setuid): redsync may be unable to end it if the lock \
+         is lost; run redsync itself as {user} instead",
+        quoted(&program.to_string_lossy())
     );
     report.note("other_rights", &message);
 }

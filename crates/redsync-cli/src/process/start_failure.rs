@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use redsync_proto::words::Message;
+use redsync_proto::words::{Message, quoted};
 use rustix::io::Errno;
 
 use crate::exit::Exit;
@@ -23,17 +23,18 @@ pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure 
 
     if error.kind() == io::ErrorKind::NotFound {
         let message = match describe_missing_interpreter(name) {
-            Some(missing) => missing.preceded_by(format!("cannot start {program:?}: ")),
-            None if is_shell_syntax(&program) => {
-                format!("command {program:?} not found; if it is shell text, write -c before it")
-                    .into()
-            }
-            None => format!("command {program:?} not found").into(),
+            Some(missing) => missing.preceded_by(format!("cannot start {}: ", quoted(&program))),
+            None if is_shell_syntax(&program) => format!(
+                "command {} not found; if it is shell text, write -c before it",
+                quoted(&program)
+            )
+            .into(),
+            None => format!("command {} not found", quoted(&program)).into(),
         };
         return Failure::new(Exit::NotFound, "command_not_found", message);
     }
 
-    let cannot = format!("cannot execute {program:?}");
+    let cannot = format!("cannot execute {}", quoted(&program));
     match Errno::from_io_error(error) {
         Some(
             Errno::ACCESS
@@ -86,13 +87,16 @@ fn describe_missing_interpreter(program: &OsStr) -> Option<Message> {
     Some(match interpreter.strip_suffix('\r') {
         Some(meant) => Message::new(format!(
             "it has Windows line endings (CR LF), so the system looks for the interpreter \
-                 {interpreter:?} instead of {meant:?}"
+                 {} instead of {}",
+            quoted(&interpreter),
+            quoted(meant)
         ))
         .with_fix("convert the file, for example with dos2unix"),
-        None => {
-            format!("its first line names the interpreter {interpreter:?}, which does not exist")
-                .into()
-        }
+        None => format!(
+            "its first line names the interpreter {}, which does not exist",
+            quoted(&interpreter)
+        )
+        .into(),
     })
 }
 

@@ -14,6 +14,8 @@ use futures_util::{FutureExt, StreamExt};
 use rustix::process::Signal;
 use tokio::time::timeout;
 
+use redsync_proto::words::quoted;
+
 use crate::process::child::Child;
 use crate::process::group::describe_processes;
 use crate::process::job_control::{Action, Cause, Job};
@@ -317,8 +319,10 @@ async fn wait_for_rest(work: Tree, has_terminal: bool, held: &RunLock<'_>) {
             } else {
                 ""
             };
-            let message =
-                format!("lock {name:?} stays held until the rest of the command has ended");
+            let message = format!(
+                "lock {} stays held until the rest of the command has ended",
+                quoted(name)
+            );
             held.report
                 .warning("still_held", &format!("{message}: {processes}{keys}"));
             named = rest;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::{Guards, Lost};
-use redsync_proto::words::in_words;
+use redsync_proto::words::{in_words, quoted};
 use rustix::process::{Pid, Signal};
 use tokio::time::sleep;
 
@@ -110,8 +110,7 @@ pub(crate) async fn terminate(
                     let name = held.name;
                     let command = describe_command(&unreached);
                     let message = format!(
-                        "cannot end {command}: no permission to signal it; lock {name:?} was renewed and stays held until it ends"
-                    );
+                        "cannot end {command}: no permission to signal it; lock {} was renewed and stays held until it ends", quoted(name));
                     report.warning("not_ended", &message);
                     has_warned_of_renewal = true;
                 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use redsync::Lease;
 use redsync::inspect::next_times;
 use redsync::redis::Finding;
-use redsync_proto::words::{bare, is_blank};
+use redsync_proto::words::{bare, is_blank, quoted};
 
 use super::refusal;
 use crate::cli::{Command, OnLost, RunArgs};
@@ -110,8 +110,10 @@ fn invisible_edge(name: &str, command: &Command) -> Option<Finding> {
         '\n' => ("a line break", ""),
         _ => ("a blank", ""),
     };
-    let cause =
-        format!("the name {name:?} {edge} with {what}, so it is another lock than it seems to be");
+    let cause = format!(
+        "the name {} {edge} with {what}, so it is another lock than it seems to be",
+        quoted(name)
+    );
     let when = when_to_rename(command);
     Some(refusal("invisible_edge", cause).with_fix(format!("correct the name{how} {when}")))
 }
@@ -130,7 +132,8 @@ fn missing_name(run: &RunArgs, command: &Command) -> Option<Finding> {
     }
 
     let cause = format!(
-        "the lock's name seems to be missing: all jobs that begin with {program:?} would count as one"
+        "the lock's name seems to be missing: all jobs that begin with {} would count as one",
+        quoted(program)
     );
     let (program, when) = (names::for_shell(program), when_to_rename(command));
     Some(refusal("missing_name", cause).with_fix(format!(
@@ -164,8 +167,11 @@ fn other_zone(schedule: &str) -> Option<Finding> {
 fn year_as_sixth_field(schedule: &str) -> Option<Finding> {
     let words: Vec<&str> = bare(schedule).split_whitespace().collect();
     let fields = words.iter().filter(|word| !word.contains("TZ=")).count();
-    let without_year = words.split_last()?.1.join(" ");
-    if fields != 6 || !has_time_now(&without_year) || has_time_now(schedule) {
+    let (last, others) = words.split_last()?;
+    let without_year = others.join(" ");
+    // A valid day of week has no number that could be a year.
+    let may_be_year = last.starts_with('*');
+    if fields != 6 || !may_be_year || !has_time_now(&without_year) || has_time_now(schedule) {
         return None;
     }
 

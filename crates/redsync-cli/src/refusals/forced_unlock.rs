@@ -2,6 +2,7 @@
 
 use redsync::inspect::{Holder, TimeLeft};
 use redsync::redis::Finding;
+use redsync_proto::words::quoted;
 
 use super::refusal;
 
@@ -17,7 +18,8 @@ pub(super) fn find(name: &str, holder: &Holder) -> Option<Finding> {
     }
 
     let cause = format!(
-        "the key {name:?} seems to be no lock, but an application's data, which --force would delete"
+        "the key {} seems to be no lock, but an application's data, which --force would delete",
+        quoted(name)
     );
     Some(refusal("seems_data", cause).with_fix(
         "check the name; if it is a lock, run this at a terminal without --yes, and answer the question",

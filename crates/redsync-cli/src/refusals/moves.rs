@@ -2,6 +2,7 @@
 //! gets a warning.
 
 use redsync::redis::Finding;
+use redsync_proto::words::quoted;
 
 use super::{as_note, refusal};
 use crate::store::inherited;
@@ -26,9 +27,9 @@ pub(super) fn find(client: &Client) -> Vec<Finding> {
 /// Returns the cause and the fix.
 fn explain(Move { name, lost, .. }: &Move, client: &Client) -> (String, String) {
     let lock = if without_long_number(&without_date(name)) == *name {
-        format!("lock {name:?}")
+        format!("lock {}", quoted(name))
     } else {
-        format!("lock {name:?} (or one whose name has other digits)")
+        format!("lock {} (or one whose name has other digits)", quoted(name))
     };
     let path = client.places.path().map(|path| path.to_string_lossy());
     let forget = format!(

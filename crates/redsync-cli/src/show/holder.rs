@@ -6,7 +6,7 @@ use std::time::Duration;
 use redsync::inspect::{Holder, TimeLeft};
 use redsync::{Builder, Token};
 use redsync_proto::ScheduledTime;
-use redsync_proto::words::in_words;
+use redsync_proto::words::{in_words, quoted};
 use serde_json::{Value, json};
 
 use crate::report::millis;
@@ -86,7 +86,7 @@ pub(crate) fn who(holder: &Holder) -> String {
         ScheduledTime::in_payload(payload).is_some_and(|time| time.payload() == payload)
     };
     match holder.payload().filter(|payload| !is_run_record(payload)) {
-        Some(payload) => format!("{holder} {payload:?}"),
+        Some(payload) => format!("{holder} {}", quoted(payload)),
         None => holder.to_string(),
     }
 }

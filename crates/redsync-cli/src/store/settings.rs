@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use redsync::Builder;
-use redsync_proto::words::{Message, duration};
+use redsync_proto::words::{Message, duration, quoted};
 
 use crate::cli::Switch;
 use crate::store::prefix;
@@ -82,7 +82,9 @@ impl Settings {
         [
             (
                 prefix::VARIABLE,
-                self.prefix.as_ref().map(|prefix| format!("{prefix:?}")),
+                self.prefix
+                    .as_ref()
+                    .map(|prefix| format!("{}", quoted(prefix))),
             ),
             (RESTART_GUARD, self.restart_guard.map(switch)),
             (

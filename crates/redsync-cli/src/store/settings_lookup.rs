@@ -3,6 +3,8 @@
 //! Each comes from its option, else from its variable, else from an enclosing `run`, else from the
 //! nodes file. A line in the file counts only if the nodes are from that file.
 
+use redsync_proto::words::quoted;
+
 use crate::cli::{Global, Switch};
 use crate::report::{Failure, Report};
 use crate::store::inherited::Inherited;
@@ -57,7 +59,7 @@ impl Settings {
             own.set(name, &value).map_err(|reason| {
                 Failure::usage(reason.preceded_by(match name {
                     MAX_EXPIRY => format!("{name}: "),
-                    _ => format!("{name} is {value:?}; "),
+                    _ => format!("{name} is {}; ", quoted(&value)),
                 }))
             })?;
         }

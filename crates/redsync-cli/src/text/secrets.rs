@@ -5,8 +5,8 @@ use std::env;
 
 use anstream::adapter::strip_str;
 use redsync::node::redacted;
-use redsync_proto::words::bare;
 use redsync_proto::words::duration::to_halfwidth;
+use redsync_proto::words::{bare, quoted};
 
 /// Hides everything in `text` that may be a password, in whichever argument it stands. Call this
 /// before quoting or cutting an argument.
@@ -32,7 +32,7 @@ pub(crate) fn masked(mut text: String) -> String {
 /// Returns the ways in which a message may quote `argument`: as it is, escaped, in the narrow letters
 /// of a duration, or without the control characters that clap drops.
 fn spellings(argument: &str) -> impl Iterator<Item = String> {
-    let quoted = format!("{argument:?}");
+    let quoted = quoted(argument).to_string();
     let escaped = quoted[1..quoted.len() - 1].to_owned();
     [
         argument.to_owned(),

@@ -11,6 +11,7 @@ use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
 
+use crate::words::quoted;
 use crate::{InvalidOption, Quorum, Ticket};
 
 /// A fencing token: a number that grows with every holder of a lock. A resource remembers the
@@ -153,7 +154,7 @@ impl FromStr for Fence {
             Ok(number) if is_plain => Self::new(number),
             _ => Err(InvalidOption::new(
                 "fence",
-                format!("{text:?} is not a number"),
+                format!("{} is not a number", quoted(text)),
             )),
         }
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use redsync::Once;
 use redsync::inspect::{Holder, JobState, LastRun, SkipReason};
-use redsync_proto::words::{clean, in_words};
+use redsync_proto::words::{clean, in_words, quoted};
 use serde_json::json;
 
 use crate::cli::OnceArgs;
@@ -57,7 +57,7 @@ impl Skips<'_> {
         let is_new = job.needs_trace() && matches!(reason, Ok(None));
         let skipped = |kind, why: String| Skip {
             kind,
-            message: format!("{name:?} is skipped, because {why}"),
+            message: format!("{} is skipped, because {why}", quoted(name)),
             ..Skip::default()
         };
         let remembered = |kind, what: &str| {
@@ -137,7 +137,10 @@ impl Skips<'_> {
             }
             _ => Skip {
                 kind: "ran",
-                message: format!("{name:?} ran while this call waited; it is due again"),
+                message: format!(
+                    "{} ran while this call waited; it is due again",
+                    quoted(name)
+                ),
                 ..Skip::default()
             },
         };
@@ -159,13 +162,17 @@ impl Skips<'_> {
         let (kind, message) = if last.has_other_schedule {
             let why = format!("it ran on {who} under another schedule");
             let fix = "if these are two jobs, give each its own name";
-            ("ran", format!("{name:?} is skipped, because {why}; {fix}"))
+            (
+                "ran",
+                format!("{} is skipped, because {why}; {fix}", quoted(name)),
+            )
         } else if self.has_failed().await {
             let why = "--at-most-once does not repeat it";
             (
                 "failed",
                 format!(
-                    "{name:?} failed on {who}{when}, and {why}; to retry it, run {retry}, and then call it again"
+                    "{} failed on {who}{when}, and {why}; to retry it, run {retry}, and then call it again",
+                    quoted(name)
                 ),
             )
         } else {
@@ -176,8 +183,9 @@ impl Skips<'_> {
             (
                 "ran",
                 format!(
-                    "{name:?} ran on {who}{when}; {next}{}",
-                    advice.unwrap_or_default()
+                    "{name} ran on {who}{when}; {next}{}",
+                    advice.unwrap_or_default(),
+                    name = quoted(name)
                 ),
             )
         };

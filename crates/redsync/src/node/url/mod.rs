@@ -28,7 +28,7 @@ use self::scheme::{Kind, Scheme};
 use self::secret::{HIDDEN, has_password};
 use self::server::ServerUrl;
 use crate::error::debug_error;
-use crate::protocol::words::{Message, are_paired_quotes, is_blank};
+use crate::protocol::words::{Message, are_paired_quotes, is_blank, quoted};
 
 /// A node URL that cannot be used, and the reason. Shows no password.
 #[derive(Clone, PartialEq, Eq)]
@@ -56,7 +56,8 @@ impl InvalidUrl {
 
     /// Returns what [`Display`](fmt::Display) prints, with the cause and the fix apart.
     pub(crate) fn message(&self) -> Message {
-        Message::clone(&self.reason).preceded_by(format!("invalid node URL {:?}: ", self.url))
+        Message::clone(&self.reason)
+            .preceded_by(format!("invalid node URL {}: ", quoted(&self.url)))
     }
 
     /// Returns true if the URL is a list of hosts with one scheme. The `redsync` command then shows

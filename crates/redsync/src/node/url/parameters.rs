@@ -178,6 +178,18 @@ impl Parameters {
     }
 }
 
+/// Lists redsync's own parameters, without those that only other clients' URLs have.
+pub(crate) fn known_parameters() -> String {
+    use Setting::{NameCheck, Primary, Verification};
+
+    let own = TABLE.iter().filter_map(|(meaning, names)| match meaning {
+        Meaning::Sets(Verification | NameCheck | Primary) => None,
+        Meaning::Sets(_) | Meaning::Tls => names.split(' ').next(),
+        _ => None,
+    });
+    format!("redsync takes {}", Vec::from_iter(own).join(", "))
+}
+
 /// Parses a value that is on or off.
 pub(crate) fn switch(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {

@@ -10,10 +10,12 @@ use percent_encoding::percent_decode_str;
 
 use super::connection_string::AS_URL;
 use super::host::{is_host, is_host_name};
-use super::parameters::{AS_CLUSTER, AS_SENTINELS, Meaning, Parameters, SWITCH, Setting, switch};
+use super::parameters::{
+    AS_CLUSTER, AS_SENTINELS, Meaning, Parameters, SWITCH, Setting, known_parameters, switch,
+};
 use super::scheme::{self, Kind, Scheme};
 use super::secret::{HIDDEN, has_password};
-use crate::protocol::words::Message;
+use crate::protocol::words::{Message, quoted};
 
 /// A URL whose parts agree with each other.
 pub(crate) struct ServerUrl<'a> {
@@ -200,11 +202,11 @@ impl<'a> ServerUrl<'a> {
                     "an unknown parameter follows its password (write %26 for an & in it)"
                         .to_owned()
                 } else if is_quotable_name(&name, encoded) && !query.contains('@') {
-                    format!("{name:?} is not one of its parameters")
+                    format!("{} is not one of its parameters", quoted(&name))
                 } else {
                     "it has an unknown parameter".to_owned()
                 };
-                return Err(Message::new(reason).with_fix(KNOWN));
+                return Err(Message::new(reason).with_fix(known_parameters()));
             };
 
             self.check_value(name, meaning, encoded)?;
@@ -593,8 +595,6 @@ fn decoded(text: &str) -> Result<String, Message> {
 }
 
 const AS_SOCKET: &str = "redis+unix:///run/redis.sock";
-const KNOWN: &str = "redsync takes db, user, password, password_file, protocol, failover, replicas, tls, ca, cert, key, \
-                     sentinel_user, sentinel_password and sentinel_password_file";
 
 const DEFAULT_PORT: u16 = 6379;
 const SENTINEL_PORT: u16 = 26379;

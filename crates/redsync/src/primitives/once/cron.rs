@@ -9,7 +9,7 @@ use jiff::civil::{Date, DateTime};
 
 use self::dialects::advice_for_systemd;
 pub(super) use self::dialects::conflict_with_quartz;
-use crate::protocol::words::Message;
+use crate::protocol::words::{Message, quoted};
 
 /// A parsed cron expression. Each field is a bit set of the values that match.
 #[derive(Clone, Copy, Debug)]
@@ -255,7 +255,7 @@ fn nickname(word: &str) -> Result<&'static str, Message> {
         "@monthly" => Ok("0 0 1 * *"),
         "@yearly" | "@annually" => Ok("0 0 1 1 *"),
         _ => Err(
-            Message::new(format!("{word:?} is not a supported schedule"))
+            Message::new(format!("{} is not a supported schedule", quoted(word)))
                 .with_fix("write @hourly, @daily, @weekly, @monthly or @yearly"),
         ),
     }
@@ -325,7 +325,13 @@ impl Field {
             .split(',')
             .map(|part| self.parse_range(part))
             .try_fold(0, |all, bits| bits.map(|bits| all | bits));
-        bits.map_err(|reason| format!("the {} is {text:?}, but {reason}", self.name))
+        bits.map_err(|reason| {
+            format!(
+                "the {} is {text}, but {reason}",
+                self.name,
+                text = quoted(text)
+            )
+        })
     }
 
     fn parse_range(&self, text: &str) -> Result<u64, String> {

@@ -7,6 +7,7 @@ use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::ops::list::scan_step;
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::Command;
+use crate::protocol::words::quoted;
 use crate::protocol::words::shell::for_shell;
 use crate::protocol::{LockName, Order, Period, ScheduledTime};
 use crate::sync::join_all;
@@ -31,7 +32,8 @@ pub(super) async fn denied_orders(route: &Route, own: &LockName) -> Option<Findi
 
     let (user, subject) = (route.account().acl_user(), route.account().subject());
     let message = format!(
-        "{subject} may not read the orders of job {job:?}, so no pause or skip stops its calls"
+        "{subject} may not read the orders of job {}, so no pause or skip stops its calls",
+        quoted(&job)
     );
     let keys = for_shell(&format!("~{job}{}*", Period::INFIX));
     let note = Finding::new(Severity::Note, "denied_orders", message);

@@ -1,10 +1,12 @@
 //! Finds out whether a server on this machine is the first at its address. Each living client shows a
 //! *sign* for the first one that it has met there.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::sync::Mutex;
 use crate::sys::signs::{self, Sign};
 
 /// One run of a server on this machine.
@@ -41,8 +43,36 @@ impl LocalServer {
     }
 
     /// Returns false if a living client has met another server at this address. It reads the list of all
-    /// Unix sockets, which is slow on a busy machine.
+    /// Unix sockets, which is slow on a busy machine. So a server that was the first once stays that.
     pub(super) fn is_first(&self) -> bool {
-        !signs::any(|sign| sign.starts_with(&self.place) && !sign.starts_with(&self.own))
+        static FIRST_AT: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
+
+        if FIRST_AT.lock().get(&self.place) == Some(&self.own) {
+            return true;
+        }
+        let is_first =
+            !signs::any(|sign| sign.starts_with(&self.place) && !sign.starts_with(&self.own));
+        if is_first {
+            FIRST_AT.lock().insert(self.place.clone(), self.own.clone());
+        }
+        is_first
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_signs_are_read_again_only_for_a_server_that_was_not_the_first() {
+        let endpoint = Endpoint::Unix(format!("/no/socket/{}", std::process::id()).into());
+        let [first, second] = ["a", "b"].map(|id| LocalServer::at(&endpoint, None, id).unwrap());
+        assert!(first.is_first());
+
+        let signs = [first.sign(), second.sign()];
+        assert!(first.is_first() && !second.is_first());
+
+        drop(signs);
+        assert!(second.is_first());
     }
 }

@@ -21,7 +21,7 @@ use crate::node::redis::config::address::SentinelPrimary;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::wire::{Command, Value};
 use crate::node::{CONNECT_TIMEOUT, NodeFault, Remedy};
-use crate::protocol::words::Message;
+use crate::protocol::words::{Message, quoted};
 use crate::protocol::{Instant, Quorum};
 use crate::runtime::cold::{self, Cold};
 
@@ -76,7 +76,10 @@ impl SentinelPrimary {
                 }
                 Some((None, _)) => {
                     let name = &self.primary;
-                    let message = format!("the sentinels do not monitor a primary called {name:?}");
+                    let message = format!(
+                        "the sentinels do not monitor a primary called {}",
+                        quoted(name)
+                    );
                     Err(NodeFault::unreachable(message)
                         .with_fix("`SENTINEL masters` lists them")
                         .with_remedy(Remedy::Node))
