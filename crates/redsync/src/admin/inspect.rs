@@ -10,6 +10,7 @@ use std::time::Duration;
 use crate::engine::settings::Settings;
 use crate::error::{Error, NodeError};
 use crate::node::{Holder, Look, QueueEntry, Remedy, TimeLeft, Uptime};
+use crate::options::LockOptions;
 use crate::protocol::words::Message;
 use crate::protocol::{Expiry, Fence, LockName, PauseMode, PauseRule, Quorum, ServerRun, Ticket};
 use crate::redsync::Redsync;
@@ -146,7 +147,7 @@ impl Redsync {
 
     /// Returns the rule for the pauses of a lock with these `options`. `None` if those are invalid.
     #[doc(hidden)]
-    pub fn pause_rule(&self, name: &str, options: crate::LockOptions) -> Option<PauseRule> {
+    pub fn pause_rule(&self, name: &str, options: LockOptions) -> Option<PauseRule> {
         let settings = Settings::new(LockName::new(name).ok()?, options, &self.engine.defaults);
         Some(settings.ok()?.pause_rule)
     }
