@@ -74,7 +74,7 @@ impl PauseMode {
     ///
     /// # Errors
     ///
-    /// If they do, and only some of them turn the guard off.
+    /// If there is no `setting`, and only some URLs turn the guard off.
     pub fn of(
         setting: Option<bool>,
         urls: impl Iterator<Item = Option<bool>> + Clone,
@@ -167,7 +167,7 @@ impl PauseRule {
 
     /// Returns the rule for a lock with these times. `drift` gives the allowance for the longest lease.
     ///
-    /// SAFETY RULE (protocol §10): that is `max_expiry`. Without it, the other clients are assumed to use
+    /// SAFETY RULE (protocol §10): the longest lease is `max_expiry`. Without it, the other clients are assumed to use
     /// the same options.
     #[inline]
     pub fn new(

@@ -69,7 +69,7 @@ impl Forgetting {
     }
 }
 
-/// For how long after it has learnt of that a holder may put its lease back, unless the server pauses for longer.
+/// How long a holder may put its lease back after it has learnt of the loss, unless the server pauses for longer.
 pub(crate) const PUT_BACK_TIME: Duration = Duration::from_secs(1);
 
 /// What keeps a caller from a lock.

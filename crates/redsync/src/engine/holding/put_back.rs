@@ -40,8 +40,15 @@ struct Notice {
     cause: Forgetting,
     number: u32,
     at: Instant,
-    /// When the waiters last began to hold back, and the number of the notice that caused it.
-    hold: (Instant, u32),
+    hold_back: HoldBack,
+}
+
+/// The latest period in which waiters ask for no grant.
+#[derive(Clone, Copy, Debug)]
+struct HoldBack {
+    since: Instant,
+    /// The number of the notice that has caused it.
+    notice: u32,
 }
 
 /// What one guard has done about the notices.
@@ -78,17 +85,20 @@ impl Notices {
             |it: &mut Notice| it.node == node && it.cause.is_flush() == cause.is_flush();
         let earlier = latest.extract_if(.., is_replaced).next();
         let recent_hold = earlier
-            .map(|it| it.hold)
-            .filter(|(since, _)| at < *since + PUT_BACK_TIME * 2);
+            .map(|it| it.hold_back)
+            .filter(|it| at < it.since + PUT_BACK_TIME * 2);
 
         let number = self.count.fetch_add(1, Ordering::SeqCst).wrapping_add(1);
-        let hold = recent_hold.unwrap_or((at, number));
+        let hold_back = recent_hold.unwrap_or(HoldBack {
+            since: at,
+            notice: number,
+        });
         latest.push(Notice {
             node,
             cause,
             number,
             at,
-            hold,
+            hold_back,
         });
         cause.is_flush() && recent_hold.is_none()
     }
@@ -230,6 +240,7 @@ impl TokenState {
             let drift = self.config.with_expiry(expiry).ok()?.timing.drift;
             Expiry::new(left + drift.as_duration()).ok()
         };
+        // Twice, because the allowance grows with the expiry.
         let expiry = with_drift(with_drift(Expiry::new(left).ok()?)?)?;
         let mut config = self.config.with_expiry(expiry).ok()?;
         config.claim.purpose = Purpose::Restate;
@@ -305,10 +316,9 @@ impl TokenState {
     /// flushed a moment ago. It could otherwise beat the holder.
     fn holds_back_after_flush(&self, index: usize) -> bool {
         let is_held_back = |notice: Notice| {
-            let (since, number) = notice.hold;
             notice.cause.is_flush()
-                && number > self.notices_before
-                && self.engine.clock.now() < since + PUT_BACK_TIME
+                && notice.hold_back.notice > self.notices_before
+                && self.engine.clock.now() < notice.hold_back.since + PUT_BACK_TIME
         };
         self.has_notices()
             && self.may_put_back()

@@ -72,16 +72,17 @@ async fn extend_alone(
     };
     preload(route, &claim.name, preloaded);
 
+    let impatient = |command| arguments(command).failing_while_slot_moves();
     let mut reply = None;
     if claim.purpose == Purpose::Hold {
+        // With the queue's keys, the script tells the first waiter when the hold ends.
         let with_queue = Keys::new(&claim.name).all();
-        let waking = |command| arguments(command).failing_while_slot_moves();
         reply = match Box::pin(run_on_primary(
             route,
             &claim.name,
             script,
             &with_queue,
-            &waking,
+            &impatient,
         ))
         .await
         {
@@ -99,7 +100,6 @@ async fn extend_alone(
         None if route.has_shards()
             && route.known_ledger(&claim.name).is_some_and(Ledger::is_kept) =>
         {
-            let impatient = |command| arguments(command).failing_while_slot_moves();
             match Box::pin(run_on_primary(route, &claim.name, script, keys, &impatient)).await {
                 // The lease and the ledger may be on two members for as long as their slot moves. The
                 // holder must not lose its lock for that, so the ledger waits for a later renewal.
@@ -116,6 +116,7 @@ async fn extend_alone(
     Ok(match reply {
         Reply::Int(2) => Extended::Retaken,
         Reply::Int(1) => Extended::Extended(None),
+        // Minus the counter of fences.
         Reply::Int(counter @ ..0) if fence > 0 => {
             Extended::Extended(parse_fence(counter.saturating_neg()))
         }

@@ -91,8 +91,8 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
 
 /// Answers waiters from a look at the lock, unless it is time for them to join the queue.
 async fn answer_without_entry(route: &Route, claims: &[&Claim], left: Duration) -> Option<Entered> {
-    /// Waiters join so long before the pause ends. Each may find that end a second later than another, and all
-    /// must have their places by the first one's end.
+    /// How long before the pause's end waiters join. Their estimates of that end differ by up to a second, and
+    /// all must be queued before the earliest.
     const JOINING: Duration = Duration::from_millis(1_400);
 
     let until_joining = left.checked_sub(JOINING)?;

@@ -60,7 +60,7 @@ impl OwnServer {
                 ledger => ledger?,
             };
             if ledger == Ledger::Expired {
-                // One step, because the caller waits.
+                // Removes only one batch of expired entries, because the caller waits.
                 _ = route.execute(Ledger::sweep()).await;
             }
             _ = self.ledger.set(ledger);

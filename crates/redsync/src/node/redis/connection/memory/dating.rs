@@ -67,8 +67,8 @@ pub(super) async fn date_primary(
         return Ok(Promotion::Never);
     }
 
-    // A primary that restarts from a snapshot also names a former history. The proof of that may not last,
-    // so it is recorded as a date.
+    // A primary that restarts from a snapshot also names a former history. The proof that it was never a
+    // replica can vanish, so it is stored as the special date `NEVER`.
     let primary = info.incarnation();
     let remembered = known_dates::get(&primary);
     let known = match (was_never_replica(info, stats), remembered) {

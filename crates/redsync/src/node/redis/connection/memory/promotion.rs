@@ -43,8 +43,9 @@ fn shows_no_role_change(earlier: &ServerInfo, later: Option<&CommandCounts>) -> 
 
 /// Returns true if the server's reply to `INFO stats` proves that this process has followed no other.
 ///
-/// A replica that is promoted before it has synchronised has had no input either. But only a process that
-/// starts as a primary restores a backlog, and that one needs two calls to be demoted and promoted.
+/// The proof is no input from replication, and too few commands for a promotion. A replica that has not
+/// synchronised has no input either, and one command promotes it. But it lacks a backlog, which only a process
+/// that starts as a primary restores. That process needs two commands, to be demoted and promoted.
 pub(super) fn was_never_replica(info: &ServerInfo, stats: &str) -> bool {
     let Some(counts) = info
         .command_counts
@@ -53,6 +54,7 @@ pub(super) fn was_never_replica(info: &ServerInfo, stats: &str) -> bool {
     else {
         return false;
     };
+    // The calls of REPLICAOF, SLAVEOF and FAILOVER.
     let has_kept_role = match counts.role_changes {
         [0, 0, 0] => info.has_backlog || !info.is_cluster,
         [1, 0, 0] | [0, 1, 0] | [0, 0, 1] => info.has_backlog,

@@ -219,7 +219,8 @@ impl ServerWatch {
             .filter_map(|(it, node)| Some((it.upgrade()?, node)))
     }
 
-    /// Reads the signs for a server that was too old for any pause, because a job's records last longer.
+    /// Checks whether the server is the first at its address, if the handshake skipped that for its age. A job
+    /// needs to know, because its lost record matters for longer than any pause.
     pub(crate) fn look_far_back(&self) {
         let unchecked = |state: &State| {
             let (_, evidence) = state.known.as_ref()?;
@@ -286,7 +287,8 @@ impl ServerWatch {
 impl Evidence {
     /// Adds what a `later` handshake has shown of the same primary.
     fn updated_by(self, later: &Self, info: &ServerInfo) -> Self {
-        // A run id that the client has reached before needs no new pause.
+        // A server that the client knows by its run id needs no new pause. An earlier one lasts while the
+        // client still passes a silent address.
         let silence = if info.run_id().is_empty() {
             later.silence
         } else {
