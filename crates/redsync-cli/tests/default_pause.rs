@@ -82,7 +82,7 @@ fn a_try_that_waits_says_why() {
     let machine = machine(&server);
     let waiting = machine.start_sh("--try job", "echo ran");
 
-    waiting.wait_for_stderr("this node does not vote for another");
+    waiting.wait_for_stderr("this node grants no lock for another");
 }
 
 #[test]

@@ -94,7 +94,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     for &nodes in &options.nodes {
         let servers = servers(nodes);
         let relay = (options.delay > 0)
-            .then(|| Relay::start(&servers, options.delay))
+            .then(|| Relay::start(&servers, options.delay as f64))
             .transpose()?;
         let urls: Vec<String> = match &relay {
             Some(relay) => relay

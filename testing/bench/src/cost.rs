@@ -235,17 +235,5 @@ const MOST_ON_THREE_NODES: f64 = 1.12;
 /// The most instructions up to a cluster's first pair.
 const MOST_FOR_FIRST_PAIR: f64 = 4.9e6;
 
-/// The functions by which Rust calls mimalloc, or the C library's allocator.
-const ALLOCATING: [&str; 11] = [
-    "mi_wmalloc_small",
-    "mi_wzalloc_small",
-    "mi_malloc",
-    "mi_zalloc",
-    "mi_realloc",
-    "mi_malloc_aligned",
-    "mi_zalloc_aligned",
-    "mi_realloc_aligned",
-    "malloc",
-    "calloc",
-    "realloc",
-];
+/// The functions by which Rust calls the allocator.
+const ALLOCATING: [&str; 3] = ["malloc", "calloc", "realloc"];

@@ -3,7 +3,6 @@
 use std::error::Error;
 use std::process::Command;
 
-use redsync_testkit::RedisServer;
 use serde_json::Value;
 
 use crate::load::{Load, Round};
@@ -16,11 +15,11 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(crate) fn new(program: &[&str], servers: &[RedisServer]) -> Self {
+    pub(crate) fn new(program: &[&str], addresses: &[String]) -> Self {
         let program = program.iter().map(|&word| word.to_owned()).collect();
         Self {
             program,
-            addresses: servers.iter().map(RedisServer::address).collect(),
+            addresses: addresses.to_vec(),
         }
     }
 

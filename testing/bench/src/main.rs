@@ -25,13 +25,6 @@ mod rounds;
 mod scale;
 mod slots;
 
-/// Both contestants use mimalloc. With the C library's allocator, two worker threads compete for
-/// its locks. On a busy machine, the same binary is then at times half as fast.
-/// `--no-default-features` measures that.
-#[cfg(feature = "mimalloc")]
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 use std::error::Error;
 use std::io::{self, Write};
 use std::path::PathBuf;

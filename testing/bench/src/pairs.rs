@@ -27,8 +27,8 @@ pub(crate) struct Options {
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
     tasks: Vec<usize>,
     /// Milliseconds to add to each round trip between the client and the servers
-    #[arg(long, value_name = "MILLIS", default_value_t = 0)]
-    delay: u64,
+    #[arg(long, value_name = "MILLIS", default_value_t = 0.0)]
+    delay: f64,
     /// Start the servers with maxmemory 1gb and volatile-lru, so that redsync keeps the ledger
     #[arg(long, conflicts_with = "guards")]
     evicting: bool,
@@ -67,7 +67,7 @@ impl Options {
         Self {
             nodes: vec![1, 3],
             tasks: vec![1, 64],
-            delay: 0,
+            delay: 0.0,
             evicting: false,
             beside: Baseline::Unfenced,
             guards: Vec::new(),
@@ -115,13 +115,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     } else {
         servers(count)
     };
-    let relay = (options.delay > 0)
-        .then(|| Relay::start(&servers, options.delay))
-        .transpose()?;
-    let addresses = match &relay {
-        Some(relay) => relay.addresses().to_vec(),
-        None => servers.iter().map(RedisServer::address).collect(),
-    };
+    let (addresses, _relay) = Relay::if_delayed(&servers, options.delay)?;
     let urls: Vec<_> = addresses
         .iter()
         .map(|address| format!("redis://{address}"))

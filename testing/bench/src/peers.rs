@@ -5,11 +5,12 @@ use std::process::{Command, Stdio};
 
 use clap::Args;
 use redsync::Redsync;
-use redsync_testkit::{RedisServer, servers};
+use redsync_testkit::servers;
 use serde_json::json;
 
 use crate::contestant::Contestant;
 use crate::driver::Driver;
+use crate::relay::Relay;
 use crate::report::Report;
 use crate::rounds::{Contest, Rounds};
 
@@ -22,6 +23,9 @@ pub(crate) struct Options {
     /// Numbers of tasks, each with its own lock
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64])]
     tasks: Vec<usize>,
+    /// Milliseconds to add to each round trip between the client and the servers
+    #[arg(long, value_name = "MILLIS", default_value_t = 0.0)]
+    delay: f64,
     #[command(flatten)]
     rounds: Rounds,
 }
@@ -35,7 +39,8 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     )?;
     for &nodes in &options.nodes {
         let servers = servers(nodes);
-        let urls: Vec<_> = servers.iter().map(RedisServer::url).collect();
+        let (addresses, _relay) = Relay::if_delayed(&servers, options.delay)?;
+        let urls = Vec::from_iter(addresses.iter().map(|it| format!("redis://{it}")));
         let redsync = Redsync::connect(&urls).await?;
         let mut contestants = vec![Contestant::run(&redsync), Contestant::go(&urls)?];
         for line in programs.lines() {
@@ -44,7 +49,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
                 continue;
             };
             if nodes == 1 || *reach == "many" {
-                contestants.push(Contestant::driver(name, Driver::new(program, &servers)));
+                contestants.push(Contestant::driver(name, Driver::new(program, &addresses)));
             }
         }
         contestants.push(Contestant::floor(&urls).await?);

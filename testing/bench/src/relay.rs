@@ -22,8 +22,20 @@ pub(crate) struct Relay {
 }
 
 impl Relay {
+    /// Returns the addresses that lead to `servers`, and the relay in between if `millis` is above zero.
+    pub(crate) fn if_delayed(
+        servers: &[RedisServer],
+        millis: f64,
+    ) -> Result<(Vec<String>, Option<Self>), Box<dyn Error>> {
+        if millis <= 0.0 {
+            return Ok((servers.iter().map(RedisServer::address).collect(), None));
+        }
+        let relay = Self::start(servers, millis)?;
+        Ok((relay.addresses.clone(), Some(relay)))
+    }
+
     /// Starts a relay that adds `millis` to each round trip.
-    pub(crate) fn start(servers: &[RedisServer], millis: u64) -> Result<Self, Box<dyn Error>> {
+    pub(crate) fn start(servers: &[RedisServer], millis: f64) -> Result<Self, Box<dyn Error>> {
         let mut process = Command::new(env::current_exe()?)
             .args(["relay", &millis.to_string()])
             .args(servers.iter().map(RedisServer::address))
@@ -58,13 +70,13 @@ impl Drop for Relay {
 /// The arguments of the child process.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    millis: u64,
+    millis: f64,
     servers: Vec<String>,
 }
 
 /// Prints an address for each server, and forwards connections until the standard input ends.
 pub(crate) fn serve(options: &Options) -> Result<(), Box<dyn Error>> {
-    let delay = Duration::from_millis(options.millis);
+    let delay = Duration::try_from_secs_f64(options.millis / 1e3)?;
     for server in options.servers.clone() {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         writeln!(io::stdout(), "{}", listener.local_addr()?)?;

@@ -54,7 +54,7 @@ async fn row(
     report: &mut Report,
 ) -> Result<(), Box<dyn Error>> {
     let servers = servers(nodes);
-    let relay = Relay::start(&servers, options.delay)?;
+    let relay = Relay::start(&servers, options.delay as f64)?;
     let mut semaphores = Vec::new();
     for _ in 0..options.clients {
         let addresses = relay.addresses().iter();

@@ -47,8 +47,8 @@ pub(crate) enum Command {
     /// 30s away (less for a job that runs more often than every five minutes). If the job has
     /// already run for that time, redsync prints who ran it, unless you pass --quiet.
     ///
-    /// The nodes keep a record of the last run, which `redsync jobs` shows. FLUSHDB
-    /// deletes that record without warning. To retry a failed run, repeat the `once` command,
+    /// The nodes keep a record of the last run, which `redsync jobs` shows. This
+    /// machine keeps a copy, in case they lose it. To retry a failed run, repeat the `once` command,
     /// after `redsync jobs --retry` if it has --at-most-once. To
     /// repeat a run that is already on record, use `redsync run NAME -- COMMAND`.
     #[command(

@@ -9,7 +9,7 @@ use clap::builder::Styles;
 use clap::{Arg, Command, CommandFactory};
 
 use crate::cli::commands::Cli;
-use crate::cli::options::CONNECTION;
+use crate::cli::options::{CONNECTION, WAITING};
 use crate::exit::codes;
 use crate::help::{
     DURATIONS, Example, Group, MAIN_EXAMPLES, TOPICS, Table, Topic, VARIABLES_READ, VARIABLES_SET,
@@ -118,8 +118,16 @@ fn short_help(command: Command, topic: &Topic) -> Command {
 }
 
 /// `redsync COMMAND --help`
-fn long_help(command: Command, topic: &Topic) -> Command {
+fn long_help(mut command: Command, topic: &Topic) -> Command {
     let mut sections = Vec::new();
+    if topic.name == "once" {
+        // Its own options would be lost among those that it shares with `run`.
+        command = command.mut_args(|option| match option.get_help_heading() {
+            None | Some(WAITING) => option,
+            Some(_) => option.long_help(None),
+        });
+        sections.push("`redsync run --help` explains the options from Holding on.\n".to_owned());
+    }
     if command.get_arguments().any(takes_duration) {
         sections.push(format!("{DURATIONS}\n"));
     }

@@ -141,6 +141,7 @@ impl fmt::Display for Withheld<'_> {
 
         let mut parts = Vec::new();
         let (mut intro, subject) = match by_seconds.values().flatten().count() {
+            1 if self.client.size() == 1 => ("this node grants no lock ", " (it is "),
             1 => ("this node does not vote ", " (it is "),
             _ => ("these nodes do not vote ", " (they are "),
         };
@@ -155,13 +156,27 @@ impl fmt::Display for Withheld<'_> {
 
         parts.append(&mut detours);
 
+        let verb = if self.client.size() == 1 {
+            "grant no lock"
+        } else {
+            "do not vote"
+        };
         let others = [
             ("replicas", replicas),
             ("nodes that refuse writes or hide their uptime", silent),
         ];
         for (which, nodes) in others.iter().filter(|(_, nodes)| !nodes.is_empty()) {
-            parts.push(format!("{which} do not vote: {}", nodes.join(", ")));
+            parts.push(format!("{which} {verb}: {}", nodes.join(", ")));
         }
         f.write_str(&parts.join("; "))
+    }
+}
+
+/// Says what a paused node does, if it is one of so many `nodes`. A single one takes part in no vote.
+pub(crate) const fn abstains(nodes: usize) -> &'static str {
+    if nodes == 1 {
+        "grants no lock"
+    } else {
+        "does not vote"
     }
 }

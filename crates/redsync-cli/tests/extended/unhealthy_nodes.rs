@@ -156,7 +156,7 @@ fn status_checks_a_single_nodes_uptime_only_with_the_restart_guard() {
         server.url()
     ));
     let guarded = machine.redsync(["status", "--restart-guard", "on", "backup"]);
-    guarded.stdout_has("does not vote for another");
+    guarded.stdout_has("grants no lock for another");
 }
 
 #[test]

@@ -422,7 +422,7 @@ impl NodeError {
                 words::in_words(*wait)
             )),
             Self::Withheld { wait: None, .. } => Message::new(by_count(
-                " does not report its uptime, so it does not vote",
+                " does not report its uptime, so it grants no lock",
                 " do not report their uptime, so they do not vote",
             ))
             .with_fix(

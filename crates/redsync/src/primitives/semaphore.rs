@@ -132,6 +132,9 @@ impl<F: MaybeFence> Semaphore<F> {
     /// **`?` alone does not stop the caller** then. Prefer [`try_run`](Semaphore::try_run) or
     /// [`acquire_now`](Semaphore::acquire_now).
     ///
+    /// It does not join the queue, so it can overtake a waiter while a permit is briefly free: after a
+    /// crashed holder's expiry, or during a release on several nodes. That waiter gets the next permit.
+    ///
     /// # Errors
     ///
     /// As [`Mutex::try_lock`], and [`Error::InvalidOption`] as [`acquire`](Semaphore::acquire).

@@ -44,10 +44,14 @@ fn the_guide_repeats_rows_of_that_table() {
     let guide = include_str!("../../../../../docs/guides/managed-redis.md");
 
     for row in rows_of(guide, "| service | URL |") {
-        assert!(
-            table.iter().any(|it| [it[0], it[1], it[3]] == row[..3]),
-            "{row:?}"
-        );
+        // The guide begins with a plain URL.
+        let is_same = |full: &Vec<&str>| {
+            let plain = full[1]
+                .replace("failover=on&", "")
+                .replace("?failover=on", "");
+            [full[0], &plain, &full[3].replace("yes", "possible")] == row[..3]
+        };
+        assert!(table.iter().any(is_same), "{row:?}");
     }
 }
 
