@@ -268,9 +268,10 @@ fn a_call_at_a_time_that_only_a_year_as_the_sixth_field_gives_is_refused() {
     let hour = ((SystemClock.wall_micros() / 3_600_000_000 + 12) % 24).max(1);
     let ambiguous = format!("TZ=UTC * * {hour} * 1-7 *");
 
-    let refused = call(&ambiguous);
-
-    assert_eq!(refused.stderr_json()["refusal"], "year_as_sixth_field");
+    for year in ["*", "?", "2027"] {
+        let refused = call(&format!("TZ=UTC * * {hour} * 1-7 {year}"));
+        assert_eq!(refused.stderr_json()["refusal"], "year_as_sixth_field");
+    }
     for meant in [
         ambiguous.trim_end_matches('*'),
         &format!("{ambiguous} *"),

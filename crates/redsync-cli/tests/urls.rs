@@ -101,3 +101,15 @@ fn an_unknown_parameter_gets_the_list_of_all_that_redsync_takes() {
     outcome.exits(64);
     outcome.stderr_has("replicas, restart_guard, tls");
 }
+
+#[test]
+fn a_misplaced_url_hides_a_password_with_accents_and_quotes() {
+    for password in ["SECRET'e\u{301}", "SECRETสำรองข้\"อ"] {
+        let url = format!("redis://u:{password}@127.0.0.1:1");
+        for option in ["--wait", "--expiry", "--slots"] {
+            let outcome = Machine::new().redsync(["run", option, &url, "job", "true"]);
+            outcome.exits(64);
+            assert!(!outcome.stderr.contains("SECRET"), "{outcome}");
+        }
+    }
+}

@@ -169,8 +169,8 @@ fn year_as_sixth_field(schedule: &str) -> Option<Finding> {
     let fields = words.iter().filter(|word| !word.contains("TZ=")).count();
     let (last, others) = words.split_last()?;
     let without_year = others.join(" ");
-    // A valid day of week has no number that could be a year.
-    let may_be_year = last.starts_with('*');
+    let first_number = last.split(|c: char| !c.is_ascii_digit()).next()?;
+    let may_be_year = last.starts_with(['*', '?']) || first_number.len() == 4;
     if fields != 6 || !may_be_year || !has_time_now(&without_year) || has_time_now(schedule) {
         return None;
     }

@@ -32,12 +32,13 @@ pub(crate) fn masked(mut text: String) -> String {
 /// Returns the ways in which a message may quote `argument`: as it is, escaped, in the narrow letters
 /// of a duration, or without the control characters that clap drops.
 fn spellings(argument: &str) -> impl Iterator<Item = String> {
-    let quoted = quoted(argument).to_string();
-    let escaped = quoted[1..quoted.len() - 1].to_owned();
+    let unquoted = |text: String| text[1..text.len() - 1].to_owned();
+    let escaped = unquoted(quoted(argument).to_string());
     [
         argument.to_owned(),
         escaped.chars().map(to_halfwidth).collect(),
         escaped,
+        unquoted(format!("{argument:?}")),
         argument.escape_debug().to_string(),
         strip_str(argument).to_string(),
     ]

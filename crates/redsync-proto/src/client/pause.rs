@@ -182,7 +182,8 @@ impl PauseRule {
     ) -> Self {
         let hold = hold.filter(|_| mode == PauseMode::Guard);
         let longest = max_expiry.max(hold).map_or(lease, |it| it.max(lease));
-        let option = if max_expiry == Some(longest) {
+        let option = if max_expiry == Some(longest) && (longest > lease || mode == PauseMode::Guard)
+        {
             PauseOption::MaxExpiry
         } else if longest > lease {
             PauseOption::HoldAtLeast

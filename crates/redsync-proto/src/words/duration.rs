@@ -6,7 +6,7 @@ use alloc::format;
 use alloc::string::String;
 use core::time::Duration;
 
-use super::{Message, bare, is_blank, is_quote};
+use super::{Message, bare, is_blank, is_quote, quoted};
 
 /// Parses `500ms`, `8s`, `1.5s`, `10m`, `1m30s`, `1h`. Every number needs a unit, because `8` is
 /// ambiguous. Blanks, capital letters and the wide characters of East Asian keyboards are accepted.
@@ -54,7 +54,7 @@ pub fn parse_or_zero(text: &str) -> Result<Duration, Message> {
 
         if number.is_empty() {
             return Err(
-                Message::new(format!("{rest:?} does not begin with a number"))
+                Message::new(format!("{} does not begin with a number", quoted(rest)))
                     .with_fix(SYNTAX_HINT),
             );
         }
@@ -87,7 +87,11 @@ pub fn parse_or_zero(text: &str) -> Result<Duration, Message> {
                     )),
                 );
             }
-            _ => return Err(Message::new(format!("{unit:?} is not a unit")).with_fix(SYNTAX_HINT)),
+            _ => {
+                return Err(
+                    Message::new(format!("{} is not a unit", quoted(&unit))).with_fix(SYNTAX_HINT)
+                );
+            }
         };
         if nanos >= last_unit {
             return Err(Message::new("the units are not in descending order").with_fix(SYNTAX_HINT));

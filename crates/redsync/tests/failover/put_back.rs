@@ -358,3 +358,14 @@ fn waiters_with_fences_keep_their_order_although_a_later_one_ends_its_pause_soon
         assert_eq!(order.into_inner().unwrap(), [0, 1, 2]);
     });
 }
+
+#[test]
+fn a_lone_waiter_with_a_fence_gets_the_lock_when_its_pause_ends() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let builder = network.builder().urls(Network::remote_url(&server));
+        let mutex = builder.build().unwrap().mutex("name").expiry(secs(50));
+        // The pause is the expiry and its drift allowance, at most.
+        mutex.wait(ms(50_700)).fenced().lock().await.unwrap();
+    });
+}

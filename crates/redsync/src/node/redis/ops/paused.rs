@@ -13,7 +13,7 @@ use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::Command;
 use crate::node::watch::{Obstacle, PUT_BACK_TIME};
-use crate::node::{Claim, Entered, Look, NodeFault, Place, Placed, Purpose};
+use crate::node::{Claim, Entered, Look, NodeFault, Place, Placed, Purpose, QueueEntry};
 use crate::protocol::timetable::CLOCK_MARGIN;
 use crate::protocol::{LockName, Pause, Token, Uptime};
 
@@ -72,11 +72,9 @@ impl Entry {
 pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
     let claims: Vec<&Claim> = places.iter().map(|place| &place.claim).collect();
     // `None` is the least, so a request is held back only if all its waiters are.
-    let shortest = |time: fn(&Route, &Claim) -> Option<Duration>| {
-        claims.iter().map(|it| time(route, it)).min()?
-    };
+    let shortest = claims.iter().map(|it| held_back_for(route, it)).min();
 
-    if let Some(left) = shortest(held_back_for) {
+    if let Some(left) = shortest.flatten() {
         let answer = Box::pin(answer_without_entry(route, &claims, left)).await;
         answer.map_or(Entry::without_grant_for(left), Entry::Answered)
     } else if claims.iter().any(|claim| claim.purpose == Purpose::Rejoin) {
@@ -84,8 +82,12 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
             again: ASK_AGAIN,
             left: PUT_BACK_TIME,
         }
+    } else if let Some((ago, head_start)) = just_ended(route, claims[0]) {
+        let left = Box::pin(wait_for_others(route, &claims, head_start)).await;
+        left.checked_sub(ago)
+            .map_or(Entry::Usual, Entry::without_grant_for)
     } else {
-        shortest(settling).map_or(Entry::Usual, Entry::without_grant_for)
+        Entry::Usual
     }
 }
 
@@ -104,11 +106,9 @@ async fn answer_without_entry(route: &Route, claims: &[&Claim], left: Duration) 
     Some(entered)
 }
 
-/// Returns for how long a waiter with a fence still asks for no grant, although the pause is over.
-///
-/// A pushed grant has no valid fence if the waiter's last request was sent in the pause, so that waiter would
-/// lose its turn. Each one therefore renews its entry once after the pause, before any asks for the lease.
-fn settling(route: &Route, claim: &Claim) -> Option<Duration> {
+/// If the pause has just ended for a queued waiter with a fence, returns how long ago, and how much sooner than
+/// for other clients.
+fn just_ended(route: &Route, claim: &Claim) -> Option<(Duration, Duration)> {
     if claim.purpose != Purpose::Requeue || claim.fence.is_none() {
         return None;
     }
@@ -119,7 +119,25 @@ fn settling(route: &Route, claim: &Claim) -> Option<Duration> {
     else {
         return None;
     };
-    (server.known_info()?.head_start() + ASK_AGAIN).checked_sub(ago)
+    let head_start = server.known_info()?.head_start();
+    (ago < head_start + ASK_AGAIN).then_some((ago, head_start))
+}
+
+/// Returns for how long after their pause these waiters ask for no grant, so that all keep their order.
+///
+/// A pushed grant has no valid fence if its waiter's last request was sent in the pause, and that waiter loses
+/// its turn. So the first one waits until the pause has ended for all. The others then renew their entries, and
+/// leave it to the first to ask for the lease.
+async fn wait_for_others(route: &Route, claims: &[&Claim], head_start: Duration) -> Duration {
+    let look = inspect(route, &claims[0].name).await.unwrap_or_default();
+    let is_own = |entry: &QueueEntry| claims.iter().any(|it| it.token.as_str() == entry.token());
+    if look.queue.iter().all(is_own) {
+        Duration::ZERO
+    } else if is_own(&look.queue[0]) {
+        head_start
+    } else {
+        head_start + ASK_AGAIN
+    }
 }
 
 /// When a waiter that has asked for no grant asks again.
