@@ -122,9 +122,49 @@ fn a_copy_that_is_damaged_or_cannot_be_written_stops_no_job() {
 fn a_recorded_copy_opens() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);
-    // The entry of `once --every 1d job`, as 0.3.0 writes it. Only its key and its time vary.
+    record_former_run(
+        &machine,
+        &server,
+        std::time::UNIX_EPOCH.elapsed().unwrap() - secs(3_600),
+    );
+
+    let skipped = once(&machine, CADENCES[0], &["--at-most-once"]);
+
+    skipped.stdout_is("");
+    skipped.stderr_has("due again in 22 h");
+}
+
+#[test]
+fn a_recorded_copy_counts_only_if_its_run_began_after_the_last_retry() {
+    for (is_after, output) in [(true, ""), (false, "ran\n")] {
+        let server = RedisServer::start();
+        let machine = Machine::with_nodes([&server]);
+        let before = std::time::UNIX_EPOCH.elapsed().unwrap() - secs(1);
+        machine.redsync(["jobs", "--retry", "job"]).exits(0);
+        let after = std::time::UNIX_EPOCH.elapsed().unwrap() + secs(1);
+        record_former_run(&machine, &server, if is_after { after } else { before });
+
+        once(&machine, CADENCES[0], &["--at-most-once"]).stdout_is(output);
+    }
+}
+
+#[test]
+fn a_forced_unlock_outvotes_the_copies_also_if_its_user_may_not_read_the_notes() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    pay(&machine, CADENCES[0]);
+    let rules = "ACL SETUSER narrow on >x ~job ~job:done:* ~{job*}:redsync:* &* +@all";
+    server.command(&Vec::from_iter(rules.split(' ')));
+
+    let operator = Machine::with_urls(&server.url().replace("//", "//narrow:x@"));
+    remove_record(&operator, &server);
+
+    once(&machine, CADENCES[0], &["--at-most-once"]).stdout_is("ran\n");
+}
+
+/// Writes the entry of `once --every 1d job` as 0.3.0 does. Only its key and its time vary.
+fn record_former_run(machine: &Machine, server: &RedisServer, began: std::time::Duration) {
     let tag = const_fnv1a_hash::fnv1a_hash_str_64(&format!("{}\n\njob\n86400", server.url()));
-    let began = std::time::UNIX_EPOCH.elapsed().unwrap() - secs(3_600);
     let mut file = vec![0; usize::try_from(tag % 4_093).unwrap() * 32];
     file.extend(tag.to_le_bytes());
     file.extend(
@@ -135,11 +175,6 @@ fn a_recorded_copy_opens() {
     );
     fs::create_dir_all(machine.path("state/redsync")).unwrap();
     fs::write(machine.path(COPY), file).unwrap();
-
-    let skipped = once(&machine, CADENCES[0], &["--at-most-once"]);
-
-    skipped.stdout_is("");
-    skipped.stderr_has("due again in 22 h");
 }
 
 #[test]

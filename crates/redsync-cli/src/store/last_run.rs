@@ -49,7 +49,8 @@ impl CopyFile {
         Some(CopiedRun {
             began: time(0),
             called: time(2),
-            retried: 0,
+            // It has no number, but no order can be about a run that began later.
+            retried: u64::try_from(time(0).as_millis()).ok()?,
             id: 0,
         })
     }
@@ -80,6 +81,7 @@ impl JobMemory for CopyFile {
             .former_run()
             .filter(|run| run.began.as_secs() > began.as_secs())
         {
+            let retried = retried.max(former.retried);
             copy.run = Some(CopiedRun { retried, ..former });
         }
         copy.to_bytes()

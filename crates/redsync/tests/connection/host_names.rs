@@ -150,6 +150,24 @@ fn a_client_does_not_leave_an_address_that_it_has_used_for_an_unrelated_server()
 }
 
 #[test]
+fn a_holder_does_not_leave_its_address_for_a_server_that_has_only_started_since() {
+    let servers = servers(2);
+    let young = [Quirk::InfoShows("uptime_in_seconds", "0")];
+    let unrelated = Front::before(&servers[1], &young);
+    simulate(async |network| {
+        network.set_localhost_ports(&[servers[0].port(), unrelated.port()]);
+        let locks = network.builder().urls("redis://localhost").build().unwrap();
+        let guard = locks.mutex("name").lock().await.unwrap();
+
+        network.set(&servers[0], Condition::Closing);
+        sleep(secs(8)).await;
+
+        assert!(!guard.is_valid());
+        assert_eq!(servers[1].get("name"), None);
+    });
+}
+
+#[test]
 fn an_idle_client_chooses_anew_once_the_silent_address_has_closed() {
     let servers = servers(2);
     simulate(async |network| {

@@ -234,7 +234,10 @@ impl Redsync {
         // A node that has missed a run has this one under the other name.
         records.retain(|record| time_of(record) == time);
         records.push(removed);
-        let job = Steered::without_scan(self, &job).await?;
+        let draft = Draft::read(&self.engine, &job).await?;
+        // The notes only shorten the order's life, and this user may not be allowed to read them.
+        let notes = JobNotes::read(&self.engine, &job, self.engine.defaults.query_timeout).await;
+        let job = Steered::new(self, draft, notes.unwrap_or_else(|_| JobNotes::empty(&job)));
         job.retry(time, &records).await.map(drop)
     }
 
@@ -322,6 +325,14 @@ struct Steered<'a> {
 }
 
 impl<'a> Steered<'a> {
+    async fn without_scan(redsync: &'a Redsync, name: &LockName) -> Result<Self, Error> {
+        let engine = &redsync.engine;
+        engine.defaults.check_name(name)?;
+        let draft = Draft::read(engine, name).await?;
+        let notes = JobNotes::read(engine, name, engine.defaults.query_timeout).await?;
+        Ok(Self::new(redsync, draft, notes))
+    }
+
     async fn read(redsync: &'a Redsync, name: &LockName) -> Result<Self, Error> {
         let mut job = Self::without_scan(redsync, name).await?;
         job.look_for_period().await?;
@@ -341,19 +352,15 @@ impl<'a> Steered<'a> {
         Ok(())
     }
 
-    async fn without_scan(redsync: &'a Redsync, name: &LockName) -> Result<Self, Error> {
-        let engine = &redsync.engine;
-        engine.defaults.check_name(name)?;
-        let draft = Draft::read(engine, name).await?;
-        let mut notes = JobNotes::read(engine, name, engine.defaults.query_timeout).await?;
+    fn new(redsync: &'a Redsync, draft: Draft, mut notes: JobNotes) -> Self {
         notes.set_order(draft.stored.clone(), draft.now);
 
-        Ok(Self {
+        Self {
             redsync,
             draft,
             notes,
             marks: Vec::new(),
-        })
+        }
     }
 
     /// A long pause outlasts the records of a job with a period.

@@ -202,11 +202,14 @@ impl Dialler {
     }
 
     /// SAFETY RULE (protocol §5): a client leaves an address that it has used only for the same server, or for
-    /// its successor. On an unrelated one, a holder would outlive its lease on the first.
+    /// its successor. On an unrelated one, a holder would outlive its lease on the first. A server that has started
+    /// since may be either, so only a client without locks goes there.
     fn may_leave(&self, address: SocketAddr, next: &Greeted) -> bool {
+        let has_holder = self.watch.has_holder();
         match (&*self.used_primary.lock(), &next.server_info) {
             (Some(used), Some(info)) if used.address == address => {
-                info.may_succeed(&used.info, used.connected_at)
+                let may_have_restarted = info.started().is_none_or(|at| at >= used.connected_at);
+                info.shares_history_with(&used.info) || (may_have_restarted && !has_holder)
             }
             _ => true,
         }

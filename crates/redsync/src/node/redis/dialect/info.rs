@@ -220,13 +220,10 @@ impl ServerInfo {
         self.is_same_process(earlier) && self.took_over_at == earlier.took_over_at
     }
 
-    /// Returns false if this server is certainly unrelated to one that was alive at an `earlier` time: it is not the same
-    /// process, has not been its replica, and has not started since.
-    pub(crate) fn may_succeed(&self, earlier: &Self, at: TimerInstant) -> bool {
+    /// Returns true if this is the process of an `earlier` INFO, or has been its replica.
+    pub(crate) fn shares_history_with(&self, earlier: &Self) -> bool {
         let histories = [&self.replication_id, &self.former_replication_id];
-        self.run_id == earlier.run_id
-            || histories.contains(&&earlier.replication_id)
-            || self.started.is_none_or(|started| started >= at)
+        self.run_id == earlier.run_id || histories.contains(&&earlier.replication_id)
     }
 
     pub(crate) const fn was_replica(&self) -> bool {
