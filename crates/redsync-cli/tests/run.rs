@@ -213,18 +213,18 @@ fn run_keeps_signals_ignored_for_nohup() {
 
 #[test]
 fn messages_keep_vowel_signs_and_escape_what_reorders_text() {
-    let machine = Machine::new();
     for (name, shown) in [
         ("สำรองข้อมูล", "\"สำรองข้อมูล\""),
         ("a\u{202e}\"b", r#""a\u{202e}\"b""#),
     ] {
+        let machine = Machine::new();
         let _holder = machine.hold(name);
         machine
             .redsync(["run", "--try", name, "true"])
             .stderr_has(shown);
         machine.redsync(["ask", name]).stdout_has(shown);
     }
-    let path = machine.redsync([
+    let path = Machine::new().redsync([
         "run",
         "--node",
         "sqlite:///dev/null/a\u{202e}b/locks.db",
