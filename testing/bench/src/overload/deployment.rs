@@ -27,7 +27,7 @@ impl Deployment {
     /// Starts the servers, and blocks until they answer. `slowdown` multiplies the round trip.
     pub(super) fn start(scenario: Scenario, slowdown: u32) -> Result<Self, Box<dyn Error>> {
         let independent = |servers: Vec<RedisServer>, query| {
-            let relay = Relay::start(&servers, ROUND_TRIP_MILLIS * u64::from(slowdown))?;
+            let relay = Relay::start(&servers, (ROUND_TRIP_MILLIS * u64::from(slowdown)) as f64)?;
             Ok(Self::Independent {
                 relay,
                 servers,
