@@ -1,9 +1,7 @@
-//! The exceptions to the promises. Each quotes the page that states it, and a test finds that quote.
-
-use redsync_simulation::rules::Quote;
+//! The exceptions to the promises. Each quotes the page that states it, and `scripts/check-quotes` finds that quote.
 
 /// An exception. A promise passes it the condition under which it applies.
-pub(crate) struct Exception(#[cfg_attr(not(test), expect(dead_code))] pub(crate) Quote);
+pub(crate) struct Exception;
 
 impl Exception {
     pub(crate) const fn applies_if(&self, condition: bool) -> bool {
@@ -13,9 +11,7 @@ impl Exception {
 
 macro_rules! exceptions {
     ($($name:ident: $page:literal, $words:literal;)*) => {
-        $(pub(crate) const $name: Exception = Exception(Quote { page: $page, words: $words });)*
-        #[cfg(test)]
-        pub(crate) const ALL: &[Exception] = &[$($name),*];
+        $(pub(crate) const $name: Exception = Exception;)*
     };
 }
 

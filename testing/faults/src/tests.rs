@@ -2,11 +2,11 @@ use redsync::ErrorKind;
 use redsync_simulation::in_parallel;
 use redsync_simulation::rules::Ending;
 
+use crate::Report;
 use crate::history::{History, Outcome, WaitMode};
 use crate::promises::PROMISES;
 use crate::report::simulate;
 use crate::scenario::{Kind, Scenario};
-use crate::{Report, exceptions};
 
 #[test]
 fn a_sample_of_seeds_keeps_the_promises() {
@@ -95,13 +95,6 @@ fn each_promise_notices_when_it_is_broken() {
         forge(&mut forged);
 
         assert!(check(&forged).is_err(), "{promise}");
-    }
-}
-
-#[test]
-fn each_exception_is_stated_on_its_page() {
-    for exception in exceptions::ALL {
-        exception.0.assert_is_on_its_page();
     }
 }
 

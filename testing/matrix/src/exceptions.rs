@@ -1,10 +1,8 @@
-//! The exceptions to the promises. Each quotes the page that states it, and a test finds that quote.
+//! The exceptions to the promises. Each quotes the page that states it, and `scripts/check-quotes` finds that quote.
 
 use crate::case::{Case, Event, Kind, LockOption, WaitMode};
 
 pub(crate) struct Exception {
-    #[cfg(test)]
-    pub(crate) source: redsync_simulation::rules::Quote,
     cases: fn(Case) -> bool,
 }
 
@@ -16,14 +14,7 @@ impl Exception {
 
 macro_rules! exceptions {
     ($($name:ident: $page:literal, $quote:literal, $cases:expr;)*) => {
-        $(pub(crate) const $name: Exception = Exception {
-            #[cfg(test)]
-            source: redsync_simulation::rules::Quote { page: $page, words: $quote },
-            cases: $cases,
-        };)*
-
-        #[cfg(test)]
-        pub(crate) const ALL: &[Exception] = &[$($name),*];
+        $(pub(crate) const $name: Exception = Exception { cases: $cases };)*
     };
 }
 

@@ -5,7 +5,7 @@ use redsync_simulation::in_parallel;
 
 use crate::promises::PROMISES;
 use crate::runner::Outcome;
-use crate::{Case, Report, exceptions};
+use crate::{Case, Report};
 
 #[test]
 fn a_sample_of_all_cells_keeps_the_promises() {
@@ -75,13 +75,6 @@ fn each_promise_notices_when_it_is_broken() {
             faults.iter().any(|(broken, _)| *broken == promise),
             "{promise}"
         );
-    }
-}
-
-#[test]
-fn each_exception_is_stated_on_its_page() {
-    for exception in exceptions::ALL {
-        exception.source.assert_is_on_its_page();
     }
 }
 

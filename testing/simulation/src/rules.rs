@@ -58,29 +58,6 @@ impl Terms {
     }
 }
 
-/// A sentence of the manual that states an exception to a promise.
-#[derive(Clone, Copy, Debug)]
-pub struct Quote {
-    /// The file, from the root of the repository.
-    pub page: &'static str,
-    /// The words, without line breaks.
-    pub words: &'static str,
-}
-
-impl Quote {
-    /// Panics unless the page has the words.
-    pub fn assert_is_on_its_page(self) {
-        let Self { page, words } = self;
-        let path = format!("{}/../../{page}", env!("CARGO_MANIFEST_DIR"));
-        let text = std::fs::read_to_string(path).expect("the page exists");
-        let text: Vec<_> = text
-            .split_whitespace()
-            .filter(|word| *word != "///")
-            .collect();
-        assert!(text.join(" ").contains(words), "{page} lacks {words:?}");
-    }
-}
-
 /// Returns a broken promise, as a formatted text, unless the condition holds.
 #[macro_export]
 macro_rules! ensure {
