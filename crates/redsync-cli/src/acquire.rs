@@ -26,7 +26,6 @@ use crate::report::{Failure, Report};
 use crate::show::fence;
 use crate::show::slots::{HOLDS_THE_NAME, plain_holder};
 use crate::show::time::now_in_millis;
-use crate::show::withheld::abstains;
 use crate::store::nodes::Client;
 use crate::store::origin::Origin;
 use crate::store::risks::{self, Warning};
@@ -388,7 +387,11 @@ impl<'a> Waiting<'a> {
             ),
         };
         let length = in_words(length);
-        let abstains = abstains(self.client.size());
+        let abstains = if self.client.size() == 1 {
+            "pauses"
+        } else {
+            "does not vote"
+        };
         let reason = format!("; because of {option}, a restarted node {abstains} for {length}");
         Some(LongPause {
             option,

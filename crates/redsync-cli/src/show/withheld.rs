@@ -171,12 +171,3 @@ impl fmt::Display for Withheld<'_> {
         f.write_str(&parts.join("; "))
     }
 }
-
-/// Says what a paused node does, if it is one of so many `nodes`. A single one takes part in no vote.
-pub(crate) const fn abstains(nodes: usize) -> &'static str {
-    if nodes == 1 {
-        "grants no lock"
-    } else {
-        "does not vote"
-    }
-}
