@@ -119,6 +119,33 @@ fn a_copy_that_is_damaged_or_cannot_be_written_stops_no_job() {
 }
 
 #[test]
+fn a_forced_unlock_of_the_last_run_leaves_the_record_of_the_one_before() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let records = || {
+        Vec::from_iter(
+            server
+                .keys()
+                .into_iter()
+                .filter(|key| key.starts_with("job:done:at:") && key.ends_with(char::is_numeric)),
+        )
+    };
+    pay(&machine, ["--schedule", "TZ=UTC 0 0 29 2 *"]);
+    let earlier = records();
+    pay(&machine, ["--schedule", "TZ=UTC 0 0 1 * *"]);
+    let last = records()
+        .into_iter()
+        .find(|key| !earlier.contains(key))
+        .unwrap();
+
+    machine
+        .redsync(["unlock", "--force", "--yes", &last])
+        .exits(0);
+
+    assert_eq!(records(), earlier);
+}
+
+#[test]
 fn a_recorded_copy_opens() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);

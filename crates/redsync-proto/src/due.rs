@@ -240,3 +240,34 @@ pub fn median(clocks: impl Iterator<Item = Duration>) -> Duration {
     clocks.sort_unstable();
     clocks.get(clocks.len() / 2).copied().unwrap_or_default()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn by_its_copy_only_a_job_that_is_called_often_waits_for_its_whole_period() {
+        let period = Period::new(Duration::from_hours(24)).unwrap();
+        let question = Question {
+            occasion: Occasion::Period {
+                period,
+                waited: Duration::ZERO,
+                was_called: None,
+            },
+            at_most_once: false,
+            quorum: Quorum::of(1).unwrap(),
+        };
+        // The run began at hour 0, and this call comes at hour 23.
+        let is_done = [0, 9, 22].map(|last_call| {
+            let called = Duration::from_hours(last_call);
+            let run = CopiedRun {
+                began: Duration::ZERO,
+                called,
+                retried: 0,
+                id: 1,
+            };
+            question.is_done(&run, Duration::from_hours(23))
+        });
+        assert_eq!(is_done, [false, false, true]);
+    }
+}

@@ -369,3 +369,29 @@ fn a_lone_waiter_with_a_fence_gets_the_lock_when_its_pause_ends() {
         mutex.wait(ms(50_700)).fenced().lock().await.unwrap();
     });
 }
+
+#[test]
+fn a_flush_of_another_database_costs_a_holder_that_does_not_renew_no_request() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let redsync = network.builder().urls(server.url()).build().unwrap();
+        let _guard = redsync.mutex("name").expiry(LONG).renew(false).held().await;
+        let reads = || {
+            let stats = server.info("commandstats");
+            let (_, calls) = stats.split_once("cmdstat_get:calls=").unwrap_or_default();
+            calls.split(',').next().unwrap().parse::<u64>().unwrap_or(0)
+        };
+        let reads_of_an_inspection = async || {
+            let before = reads();
+            // The announcement of a flush comes before this reply.
+            redsync.inspect("name").await.unwrap();
+            sleep(secs(5)).await;
+            reads() - before
+        };
+        let usual = reads_of_an_inspection().await;
+
+        server.command(&["EVAL", "redis.call('SELECT', 1) redis.call('FLUSHDB')", "0"]);
+
+        assert_eq!(reads_of_an_inspection().await, usual);
+    });
+}

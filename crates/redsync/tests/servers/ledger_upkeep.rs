@@ -324,6 +324,24 @@ async fn questions_that_fail_do_not_turn_the_ledger_on() {
     assert_free(&redsync.mutex("other")).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn an_own_connection_keeps_the_ledger_where_scripts_have_no_flags() {
+    let server = cache().start();
+    let redsync = own_client(&server.url(), |command| {
+        // As Redis 6 does.
+        let refusal = NodeFault::refused("ERR", "Error compiling script");
+        let has_flags = command.parts().any(|part| part.starts_with(b"#!lua"));
+        has_flags.then(|| Box::pin(async { Err(refusal) }) as _)
+    })
+    .await;
+
+    let _guard = soon(redsync.mutex("name").expiry(LONG).lock())
+        .await
+        .unwrap();
+
+    assert!(server.keys().iter().any(|key| key == LEDGER));
+}
+
 /// Returns true for the command that reads INFO.
 fn is_question(command: &Command) -> bool {
     command
