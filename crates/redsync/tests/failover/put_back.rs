@@ -366,7 +366,7 @@ fn a_lone_waiter_with_a_fence_gets_the_lock_when_its_pause_ends() {
         let builder = network.builder().urls(Network::remote_url(&server));
         let mutex = builder.build().unwrap().mutex("name").expiry(secs(50));
         // The pause is the expiry and its drift allowance, at most.
-        mutex.wait(ms(50_700)).fenced().lock().await.unwrap();
+        let _guard = mutex.wait(ms(50_700)).fenced().lock().await.unwrap();
     });
 }
 

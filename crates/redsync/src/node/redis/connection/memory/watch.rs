@@ -222,12 +222,9 @@ impl ServerWatch {
     /// Checks whether the server is the first at its address, if the handshake skipped that for its age. A job
     /// needs to know, because its lost record matters for longer than any pause.
     pub(crate) fn look_far_back(&self) {
-        let unchecked = |state: &State| {
-            let (_, evidence) = state.known.as_ref()?;
-            evidence
-                .unchecked
-                .clone()
-                .filter(|_| state.mode == Some(PauseMode::Default))
+        let unchecked = |state: &State| match (state.mode, &state.known) {
+            (Some(PauseMode::Default), Some((_, evidence))) => evidence.unchecked.clone(),
+            _ => None,
         };
         let Some(server) = unchecked(&self.state.lock()) else {
             return;
