@@ -124,7 +124,7 @@ fn long_help(mut command: Command, topic: &Topic) -> Command {
         // Its own options would be lost among those that it shares with `run`.
         command = command.mut_args(|option| match option.get_help_heading() {
             None | Some(WAITING) => option,
-            Some(_) => option.long_help(None),
+            Some(_) => without_details(option),
         });
         sections.push("`redsync run --help` explains the options from Holding on.\n".to_owned());
     }
@@ -149,6 +149,17 @@ fn long_help(mut command: Command, topic: &Topic) -> Command {
         .help_template(template)
         .before_long_help(examples.trim_end().to_owned())
         .after_long_help(sections.join("\n"))
+}
+
+/// Leaves only the summary and the default in the long help of `option`.
+fn without_details(option: Arg) -> Arg {
+    let Some(text) = option.get_long_help().map(ToString::to_string) else {
+        return option;
+    };
+    let mut paragraphs = text.split("\n\n");
+    let summary = paragraphs.next().into_iter();
+    let kept = summary.chain(paragraphs.filter(|it| it.starts_with("[default")));
+    option.long_help(Vec::from_iter(kept).join(" "))
 }
 
 /// Puts all options into one list, because headings would take up a third of a short screen.
