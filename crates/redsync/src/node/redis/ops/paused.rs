@@ -50,7 +50,7 @@ fn obstacle(look: Look, claims: &[&Claim], left: Duration) -> Option<Obstacle> {
 /// What a pause leaves of a request to enter the queue.
 pub(super) enum Entry {
     Usual,
-    /// The waiters take their places, but nobody gets the lease.
+    /// The waiters join the queue, but the server grants no lease.
     WithoutGrant {
         /// When they ask again.
         again: Duration,

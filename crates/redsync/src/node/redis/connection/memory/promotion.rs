@@ -25,8 +25,8 @@ pub(super) fn may_have_failed_over(earlier: &ServerInfo, later: &ServerInfo) -> 
     !shows_no_role_change(earlier, later.command_counts.as_ref())
 }
 
-/// Returns true if a `later` reply to `INFO all` comes from the same process, and shows that nobody has
-/// told it to change its role since.
+/// Returns true if a `later` reply to `INFO all` comes from the same process, and shows no call of
+/// `REPLICAOF`, `SLAVEOF` or `FAILOVER` since.
 pub(crate) fn has_kept_role(earlier: &ServerInfo, later: &str) -> bool {
     field(later, "run_id") == Some(earlier.run_id())
         && shows_no_role_change(earlier, CommandCounts::parse(later).as_ref())
