@@ -48,6 +48,8 @@ pub(crate) trait Watcher: Send + Sync {
 /// Why a server may have lost its leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Forgetting {
+    /// It never had them: the client has returned to it from an unrelated server at another address.
+    Detour,
     /// Another process has taken its place.
     Restart,
     Promotion,
@@ -62,6 +64,7 @@ impl Forgetting {
 
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
+            Self::Detour => "detour",
             Self::Restart => "restart",
             Self::Promotion => "promotion",
             Self::Flush => "flush",

@@ -236,25 +236,91 @@ fn the_failover_guard_passes_no_silent_address_to_another_server() {
 }
 
 #[test]
-fn a_client_returns_to_an_address_that_closed_but_does_not_dial_while_it_is_idle() {
-    for condition in [Condition::Closing, Condition::Frozen] {
+fn a_client_returns_to_a_silent_address_but_does_not_dial_while_it_is_idle() {
+    let servers = servers(2);
+    simulate(async |network| {
+        network.set(&servers[0], Condition::Frozen);
+        let locks = client(network, &servers, "");
+        assert_locks_on(&locks, &servers[1]).await;
+        sleep(secs(10)).await;
+
+        let dials = network.dials();
+        sleep(secs(60)).await;
+        assert_eq!(network.dials(), dials);
+
+        network.heal();
+        assert_free(&locks.mutex("wakes it")).await;
+        sleep(secs(1)).await;
+        assert_locks_on(&locks, &servers[0]).await;
+    });
+}
+
+#[test]
+fn a_holder_and_a_waiter_that_have_passed_an_address_never_hold_on_two_servers() {
+    use Condition::{Closing, Frozen, Refusing};
+    for (at_holder, at_waiter) in [(Closing, Refusing), (Refusing, Closing), (Frozen, Refusing)] {
         let servers = servers(2);
         simulate(async |network| {
-            network.set(&servers[0], condition);
-            let locks = client(network, &servers, "");
-            assert_locks_on(&locks, &servers[1]).await;
-            sleep(secs(10)).await;
-
-            let dials = network.dials();
-            sleep(secs(60)).await;
-            assert_eq!(network.dials(), dials, "{condition:?}");
+            network.set_localhost(&[&servers[0], &servers[1]]);
+            let mutex = || {
+                let locks = network.builder().urls("redis://localhost").build();
+                locks.unwrap().mutex("name")
+            };
+            network.set(&servers[0], at_holder);
+            let guard = mutex().lock().await.unwrap();
+            network.set(&servers[0], at_waiter);
+            let waiter = tokio::spawn(mutex().wait(secs(60)).lock());
+            sleep(secs(2)).await;
 
             network.heal();
-            assert_free(&locks.mutex("wakes it")).await;
-            sleep(secs(1)).await;
-            assert_locks_on(&locks, &servers[0]).await;
+            sleep(secs(30)).await;
+
+            if matches!(at_holder, Frozen) {
+                assert!(!guard.is_valid());
+            } else {
+                assert!(guard.is_valid() && !waiter.is_finished(), "{at_holder:?}");
+                assert_eq!(servers[0].get("name"), None, "{at_holder:?}");
+            }
+            waiter.abort();
         });
     }
+}
+
+#[test]
+fn a_holder_that_returns_from_an_unrelated_server_keeps_new_callers_out_while_it_stops() {
+    let servers = servers(2);
+    simulate(async |network| {
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        network.set(&servers[0], Condition::Frozen);
+        let locks = network.builder().urls("redis://localhost").build().unwrap();
+        let guard = locks.mutex("name").lock().await.unwrap();
+
+        network.heal();
+        sleep(secs(4)).await;
+
+        assert!(!guard.is_valid());
+        assert_eq!(
+            servers[0].get("name").as_deref(),
+            Some(guard.token().as_str())
+        );
+    });
+}
+
+#[test]
+fn a_holder_keeps_its_lock_when_it_returns_to_another_address_of_its_server() {
+    let server = RedisServer::start();
+    let zone = Proxy::before(&server);
+    simulate(async |network| {
+        network.set_localhost_ports(&[server.port(), zone.port()]);
+        network.set(&server, Condition::Frozen);
+        let locks = network.builder().urls("redis://localhost").build().unwrap();
+        let guard = locks.mutex("name").lock().await.unwrap();
+
+        network.heal();
+        sleep(secs(30)).await;
+
+        assert!(guard.is_valid());
+    });
 }
 
 #[test]

@@ -289,9 +289,15 @@ impl TokenState {
             purpose: Purpose::PutBack(cause),
             ..claim.clone()
         };
-        let extended = node.extend(&claim, IfFree::Retake).await?;
-        if matches!(extended, Extended::Retaken) && !self.is_released() {
-            events::put_back(&claim.name, node, cause.as_str());
+        let mut extended = node.extend(&claim, IfFree::Retake).await?;
+        if matches!(extended, Extended::Retaken) {
+            if cause == Forgetting::Detour {
+                // SAFETY RULE (protocol §5): the other server grants the lock again once its lease has expired.
+                // So the lease that was put back only protects the work while that stops.
+                extended = Extended::NotHeld;
+            } else if !self.is_released() {
+                events::put_back(&claim.name, node, cause.as_str());
+            }
         }
 
         if let PutBacks::Answered(numbers) = &mut self.lock().renewal.put_backs {

@@ -123,7 +123,7 @@ impl Dialler {
             match self.lookups.timeout(OTHERS_TIMEOUT, searching).await {
                 Some(Outcome::Final(Ok(next))) => match addresses.accepted() {
                     Some(closing) if !addresses.has_reply() => {
-                        Outcome::Final(self.pass_closing(closing, next).map_or(first, Ok))
+                        Outcome::Final(self.pass_closing(endpoint, closing, next).map_or(first, Ok))
                     }
                     _ => Outcome::Final(Ok(next)),
                 },
@@ -192,10 +192,21 @@ impl Dialler {
     }
 
     /// Returns `next` if the client may go on to it. A port forwarder also closes while its server restarts.
-    fn pass_closing(&self, closing: SocketAddr, mut next: Greeted) -> Option<Greeted> {
-        next.detour.passed.push(closing);
+    ///
+    /// SAFETY RULE (protocol §5): a client that has only seen the address close does not return to it, because
+    /// the holders that found it refusing do not. An address that speaks TLS is alive, and keeps other clients.
+    fn pass_closing(
+        &self,
+        endpoint: &Endpoint,
+        closing: SocketAddr,
+        mut next: Greeted,
+    ) -> Option<Greeted> {
+        let is_used = self.has_used(Some(closing));
+        if is_used || endpoint.has_tls() {
+            next.detour.passed.push(closing);
+        }
         // Without a run id, a client cannot tell whether it has left its server.
-        if next.run_id().is_empty() && self.has_used(Some(closing)) {
+        if next.run_id().is_empty() && is_used {
             next.detour.silent = Some(closing);
         }
         self.may_leave(closing, &next).then_some(next)
@@ -212,6 +223,16 @@ impl Dialler {
                 info.shares_history_with(&used.info) || (may_have_restarted && !has_holder)
             }
             _ => true,
+        }
+    }
+
+    /// Returns true if neither `server` nor the last primary has been the other's replica.
+    pub(super) fn is_unrelated(&self, server: Option<&ServerInfo>) -> bool {
+        match (&*self.used_primary.lock(), server) {
+            (Some(used), Some(info)) => {
+                !info.shares_history_with(&used.info) && !used.info.shares_history_with(info)
+            }
+            _ => false,
         }
     }
 

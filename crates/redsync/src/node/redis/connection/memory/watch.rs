@@ -61,6 +61,8 @@ pub(crate) struct Evidence {
     is_witnessed: bool,
     /// True if the connection has asked the server to announce each flush.
     pub(crate) hears_flushes: bool,
+    /// True if the connection ends a detour to an unrelated server.
+    pub(crate) ends_detour: bool,
     /// A silent address that the client has passed to reach an unknown server, and when.
     silence: Option<(SocketAddr, TimerInstant)>,
 }
@@ -156,6 +158,7 @@ impl ServerWatch {
             _ => {
                 let evidence = evidence.witnessed(&info);
                 let cause = match evidence.promotion.date() {
+                    _ if evidence.ends_detour => Forgetting::Detour,
                     Some(_) => Forgetting::Promotion,
                     None => Forgetting::Restart,
                 };

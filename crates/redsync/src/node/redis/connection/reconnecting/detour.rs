@@ -18,6 +18,7 @@ use crate::node::redis::connection::open::Connection;
 /// Returns the `old` connection once one of the `passed` addresses has replaced it, and `None` if it is gone.
 ///
 /// SAFETY RULE (protocol §5): the client switches even to another run id, because new clients use that server.
+/// Its guards are lost if the two servers are unrelated.
 pub(super) async fn end_detour(
     shared: &Weak<Shared>,
     old: &Weak<Connection>,
@@ -41,7 +42,7 @@ pub(super) async fn end_detour(
         let dialler = Arc::clone(&shared.upgrade()?.dialler);
         let dialled = tokio::select! {
             biased;
-            dialled = dialler.dial(None, passed.clone(), None) => dialled,
+            dialled = Arc::clone(&dialler).dial(None, passed.clone(), None) => dialled,
             // This dial may never be answered, although a new one would be.
             used = until_used(CONNECT_TIMEOUT) => {
                 used?;
@@ -51,7 +52,8 @@ pub(super) async fn end_detour(
 
         match dialled {
             Ok(new) if new.grants_no_locks => passed.retain(|it| Some(*it) != new.address),
-            Ok(new) => {
+            Ok(mut new) => {
+                new.evidence.ends_detour = dialler.is_unrelated(new.server_info.as_ref());
                 let old = old.upgrade()?;
                 return shared.upgrade()?.switch(&old, new).then_some(old);
             }
