@@ -16,7 +16,8 @@
 local holder = redis.call('GET', LEASE)
 -- Another program may keep a longer value under this name. No token is longer than 512 bytes, so a
 -- 513th byte shows that the value is no token.
-local reply = {holder and string.sub(holder, 1, 513), redis.call('PTTL', LEASE), math.ceil(redis.call('ZCARD', QUEUE) / 2)}
+local queued = redis.call('ZCARD', QUEUE)
+local reply = {holder and string.sub(holder, 1, 513), holder and redis.call('PTTL', LEASE) or -1, math.ceil(queued / 2)}
 reply[#reply + 1] = counter_at(FENCE) or 0
 
 -- The user may lack the permissions for this, and may still inspect locks. A job needs the time to
@@ -35,7 +36,7 @@ if holder == READERS and now > 0 then
 end
 reply[#reply + 1] = readers
 
-local members = redis.call('ZRANGE', QUEUE, 0, ARGV[1] * 2 - 1, 'WITHSCORES')
+local members = queued == 0 and {} or redis.call('ZRANGE', QUEUE, 0, ARGV[1] * 2 - 1, 'WITHSCORES')
 local token = false
 for i = 1, #members, 2 do
   if not token or not waiter_in(members[i], token) then
