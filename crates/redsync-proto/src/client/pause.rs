@@ -41,7 +41,7 @@ pub struct ServerRun {
     pub silent_address: Option<(SocketAddr, Duration)>,
 }
 
-/// Which evidence makes a server pause. A later mode needs more of it from a node's handshakes.
+/// Which evidence makes a server pause. The modes are ordered by how much evidence a handshake must collect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PauseMode {
     /// None does.
@@ -88,17 +88,18 @@ impl PauseMode {
             return Err(InvalidOption::from_message("restart_guard", reason));
         }
 
-        let unset = match setup {
+        let default = match setup {
             _ if setup.may_fail_over || (setup.nodes > 1 && !setup.is_go) => Self::Guard,
             _ if setup.is_unattended => Self::Unattended,
             _ => Self::Default,
         };
-        Ok(unset.unless_set(setting.or(urls.flatten().next())))
+        let explicit = setting.or(urls.flatten().next());
+        Ok(default.overridden_by(explicit))
     }
 
     /// Returns the mode of a lock with this `restart_guard`.
     #[must_use]
-    pub const fn unless_set(self, restart_guard: Option<bool>) -> Self {
+    pub const fn overridden_by(self, restart_guard: Option<bool>) -> Self {
         match restart_guard {
             None => self,
             Some(true) => Self::Guard,
@@ -182,12 +183,15 @@ impl PauseRule {
     ) -> Self {
         let hold = hold.filter(|_| mode == PauseMode::Guard);
         let longest = max_expiry.max(hold).map_or(lease, |it| it.max(lease));
+
+        // The option that a message names as the cause of a long pause.
         let option = if max_expiry == Some(longest) && (longest > lease || mode == PauseMode::Guard)
         {
             PauseOption::MaxExpiry
         } else if longest > lease {
             PauseOption::HoldAtLeast
         } else if expiry.as_millis() < lease.as_millis() / 2 {
+            // The delay makes up most of the lease.
             PauseOption::LockDelay
         } else {
             PauseOption::Expiry
@@ -219,7 +223,7 @@ impl PauseRule {
 
     /// Returns the pause of a node that knows this of its server's `run`, and has `reported` this uptime.
     ///
-    /// SAFETY RULE (protocol §10): the guard never ends before the default's pause.
+    /// SAFETY RULE (protocol §10): a pause under the restart guard never ends before the default pause would.
     #[inline]
     pub fn pause(self, run: Option<ServerRun>, reported: Uptime) -> Pause {
         let shown = || run.map_or(Pause::None, |run| self.shown_by(run));

@@ -56,7 +56,7 @@ pub(crate) enum Purpose {
     /// A waiter renews its queue entry. If that is gone, the server may have forgotten a holder too.
     Requeue,
     /// The server has forgotten a waiter's queue entry, and perhaps a holder. It should grant nothing.
-    Rejoin,
+    EnterAfterFlush,
 }
 
 impl Purpose {

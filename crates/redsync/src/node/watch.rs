@@ -1,6 +1,6 @@
-//! Tells a node that its client relies on [`Node::server_run`](super::Node::server_run), so that its
-//! handshakes collect the evidence for that, and tells the client when the server has forgotten its leases.
-//! Other nodes write no marker and open no socket.
+//! Lets a client watch a node. The node's handshakes then collect the evidence for
+//! [`Node::server_run`](super::Node::server_run), and the client is told when the server has forgotten its leases.
+//! An unwatched node writes no marker and opens no socket.
 //!
 //! The [`Watch`] travels in the [`ClientId`](super::ClientId) of the call to `listen`, because every
 //! wrapper of a node passes that on.

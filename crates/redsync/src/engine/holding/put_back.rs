@@ -4,6 +4,8 @@
 //! 2. Each guard that the notice concerns is renewed at once.
 //! 3. While the notice is open, an extension on that node is a retake, as in [`repair`](super::repair).
 //!    The node's first reply closes it.
+//!
+//! After a flush, the client's waiters also *hold back*: they ask for no grant until the holders have had their time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -30,8 +32,8 @@ pub(crate) struct Notices {
     /// For each node, the latest flush and the latest other notice.
     latest: Ordered<Vec<Notice>>,
     added: Notify,
-    /// Locked by a task that has yet to begin its visit of all guards, and so covers later notices too.
-    next_visit: Arc<tokio::sync::Mutex<()>>,
+    /// Locked while a task that renews all guards has not started. That task will see later notices too.
+    pending_sweep: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +45,7 @@ struct Notice {
     hold_back: HoldBack,
 }
 
-/// The latest period in which waiters ask for no grant.
+/// The latest period in which waiters ask for no grant. Only that of a flush counts.
 #[derive(Clone, Copy, Debug)]
 struct HoldBack {
     since: Instant,
@@ -55,7 +57,7 @@ struct HoldBack {
 pub(super) enum PutBacks {
     /// For each node, the number of the last notice that a put-back has answered. Usually empty.
     Answered(Vec<u32>),
-    /// This client has released the lock by its lease.
+    /// This client has released the lock through [`Mutex::release`](crate::Mutex::release).
     Never,
 }
 
@@ -77,8 +79,8 @@ impl Notices {
         }
     }
 
-    /// Returns true if the waiters begin to hold back. They do so at most half of the time, because flushes in
-    /// a loop would otherwise keep them from a free lock forever.
+    /// Records a notice, and returns true if the waiters begin to hold back. After each such period comes one as long
+    /// without, because flushes in a loop would otherwise keep them from a free lock forever.
     fn add(&self, node: usize, cause: Forgetting, at: Instant) -> bool {
         let mut latest = self.latest.lock();
         let is_replaced =
@@ -116,15 +118,16 @@ impl Notices {
 impl Watcher for Engine {
     fn forgot(self: Arc<Self>, node: usize, cause: Forgetting) {
         let holds_waiters_back = self.notices.add(node, cause, self.clock.now());
-        // Flushes in a loop would otherwise start so many visits that no renewal gets its turn.
-        let next_visit = Arc::clone(&self.notices.next_visit).try_lock_owned();
-        if next_visit.is_err() && cause.is_flush() && !holds_waiters_back {
+        // Flushes in a loop would otherwise start so many sweeps that no renewal gets its turn.
+        let sweep = Arc::clone(&self.notices.pending_sweep).try_lock_owned();
+        let is_sweep_pending = sweep.is_err();
+        if is_sweep_pending && cause.is_flush() && !holds_waiters_back {
             return;
         }
 
         // In a task, because the node may have locked its connections.
         cold::spawn(async move {
-            drop(next_visit);
+            drop(sweep);
             for guard in self.renewer.all_guards() {
                 guard.put_back_soon(Duration::ZERO);
             }
@@ -158,7 +161,7 @@ impl Watcher for Engine {
 }
 
 impl Engine {
-    /// Keeps the guards with `token` from putting back a lock that this client releases by its lease.
+    /// Keeps the guards with `token` from putting back a lock that this client releases without them.
     pub(crate) fn never_put_back(&self, token: &Token) {
         self.renewer.for_each_guard(|guard| {
             if guard.config.claim.token == *token {
@@ -190,11 +193,14 @@ impl TokenState {
         let answered = self.last_answered_notice(node)?;
 
         let (now, rule) = (self.engine.clock.now(), self.config.settings.pause_rule);
-        let is_open = |notice: &Notice| match notice.cause {
-            _ if notice.number <= answered => false,
-            Forgetting::Flush => self.config.options().renew && now < notice.at + PUT_BACK_TIME,
-            _ if now < notice.at + PUT_BACK_TIME => true,
-            _ => self.pause_of(node, rule, Uptime::Unbroken).left().is_some(),
+        let is_paused = || self.pause_of(node, rule, Uptime::Unbroken).left().is_some();
+        let is_open = |notice: &Notice| {
+            let is_recent = now < notice.at + PUT_BACK_TIME;
+            notice.number > answered
+                && match notice.cause {
+                    Forgetting::Flush => is_recent && self.config.options().renew,
+                    _ => is_recent || is_paused(),
+                }
         };
         let open = self.engine.notices.of(node).into_iter().filter(is_open);
         open.map(|notice| notice.cause).min()
@@ -260,11 +266,12 @@ impl TokenState {
         }
         let known = self.engine.notices.count();
         if self.open_notice(index).is_none() {
-            match node.extend(claim, IfFree::Leave).await {
-                // The reply is outdated. Other readers, or this guard's renewal, may be back by now.
-                Ok(Extended::NotHeld | Extended::HeldByAnother(_))
-                    if self.engine.notices.count() != known => {}
-                extended => return extended,
+            let extended = node.extend(claim, IfFree::Leave).await;
+            let is_refused = matches!(extended, Ok(Extended::NotHeld | Extended::HeldByAnother(_)));
+            // A refusal is outdated if a notice has come during the request. Other readers, or this guard's
+            // renewal, may be back by now.
+            if !is_refused || self.engine.notices.count() == known {
+                return extended;
             }
         }
         // Boxed, to keep the future small.
@@ -310,7 +317,7 @@ impl TokenState {
     /// Returns what this waiter's request to node `index` is for. `was_queued` says that it has an entry there.
     pub(in crate::engine) fn purpose_in_queue(&self, index: usize, was_queued: bool) -> Purpose {
         if self.holds_back_after_flush(index) {
-            Purpose::Rejoin
+            Purpose::EnterAfterFlush
         } else if was_queued && self.config.claim.pause_rule.is_some() {
             Purpose::Requeue
         } else {

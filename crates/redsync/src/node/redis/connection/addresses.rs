@@ -2,7 +2,15 @@
 //!
 //! SAFETY RULE: two addresses, such as those of `localhost`, may lead to two servers, and all clients should
 //! choose the same. So a dial uses the first address, loopback before the lowest, that answers as a primary.
-//! If it has passed one that may still have a primary, it is on a [`Detour`], which ends as soon as that answers.
+//!
+//! | an address | the dial | afterwards |
+//! | --- | --- | --- |
+//! | is a primary, even one that refuses the handshake | ends there | |
+//! | refuses the connection, or is a replica | skips it | |
+//! | closes without a reply | skips it | The client returns to it, if it has used it or speaks TLS. |
+//! | accepts, and stays silent | skips it after a while | The client pauses, and returns to it. |
+//!
+//! A client that has yet to return is on a [`Detour`].
 
 use std::future::poll_fn;
 use std::io;
@@ -77,9 +85,11 @@ pub(super) struct UsedPrimary {
     pub(super) connected_at: TimerInstant,
 }
 
-/// The result of a handshake, and whether a further address may be better.
+/// The result of a search among addresses.
 enum Outcome {
+    /// A primary has answered, or has refused the handshake.
     Final(Result<Greeted, NodeFault>),
+    /// None leads to a primary. This is the result of the first.
     Useless(Result<Greeted, NodeFault>),
 }
 
@@ -97,6 +107,7 @@ impl Dialler {
         greeted
     }
 
+    /// Greets the first address that accepts a connection, and searches the others if that one is of no use.
     #[inline(never)]
     fn search<'a>(
         &'a self,
@@ -146,7 +157,7 @@ impl Dialler {
             };
         };
 
-        // The probe of a former primary wants that server even as a replica, and while it restarts.
+        // This dialler only probes a former primary. It wants that server even as a replica, and while it restarts.
         match greeted {
             Ok(greeted) => greeted.grants_no_locks && greeted.run_id() != former_primary,
             Err(_) => !addresses.has_reply() && !self.has_used(addresses.accepted()),
@@ -155,8 +166,8 @@ impl Dialler {
 
     /// Returns a primary at another address, once the first has accepted a connection and stays silent.
     ///
-    /// SAFETY RULE (protocol §5): the failover guard's pause follows only its marker. So it passes a silent
-    /// address only on the way to the server that it has used.
+    /// SAFETY RULE (protocol §5): with the failover guard, skipping an address starts no pause. So such a client
+    /// skips a silent address only on the way to the server that it has used.
     async fn pass_silence(
         &self,
         endpoint: &Endpoint,
@@ -193,8 +204,8 @@ impl Dialler {
 
     /// Returns `next` if the client may go on to it. A port forwarder also closes while its server restarts.
     ///
-    /// SAFETY RULE (protocol §5): a client that has only seen the address close does not return to it, because
-    /// the holders that found it refusing do not. An address that speaks TLS is alive, and keeps other clients.
+    /// SAFETY RULE (protocol §5): the client returns only if other clients may have stayed with that address: if it
+    /// has used it, or has spoken TLS with it. Otherwise it would leave a holder behind that has skipped it for good.
     fn pass_closing(
         &self,
         endpoint: &Endpoint,

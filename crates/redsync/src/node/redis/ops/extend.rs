@@ -72,47 +72,39 @@ async fn extend_alone(
     };
     preload(route, &claim.name, preloaded);
 
-    let impatient = |command| arguments(command).failing_while_slot_moves();
-    let mut reply = None;
-    if claim.purpose == Purpose::Hold {
-        // With the queue's keys, the script tells the first waiter when the hold ends.
-        let with_queue = Keys::new(&claim.name).all();
-        reply = match Box::pin(run_on_primary(
-            route,
-            &claim.name,
-            script,
-            &with_queue,
-            &impatient,
-        ))
-        .await
-        {
-            // The hold does not depend on the queue's keys, which may be moving, or denied.
-            Err(fault)
-                if fault.code() == Some("TRYAGAIN") || fault.remedy() == Some(Remedy::Access) =>
-            {
-                None
-            }
-            other => Some(other?),
-        };
-    }
-    let reply = match reply {
-        Some(reply) => reply,
-        None if route.has_shards()
-            && route.known_ledger(&claim.name).is_some_and(Ledger::is_kept) =>
-        {
-            match Box::pin(run_on_primary(route, &claim.name, script, keys, &impatient)).await {
-                // The lease and the ledger may be on two members for as long as their slot moves. The
-                // holder must not lose its lock for that, so the ledger waits for a later renewal.
-                Err(fault) if fault.code() == Some("TRYAGAIN") => {
-                    let without_ledger = Ledger::Unneeded.call(script, keys, true);
-                    route.execute(arguments(without_ledger)).await?
-                }
-                other => other?,
-            }
-        }
-        None => run_on_primary(route, &claim.name, script, keys, &arguments).await?,
-    };
+    let name = &claim.name;
+    let unless_moving = |command| arguments(command).failing_while_slot_moves();
+    let run_unless_moving =
+        |keys| Box::pin(run_on_primary(route, name, script, keys, &unless_moving));
+    let is_moving = |fault: &NodeFault| fault.code() == Some("TRYAGAIN");
 
+    // With the queue's keys, the script tells the first waiter when a hold ends.
+    let with_queue = Keys::new(name).all();
+    if claim.purpose == Purpose::Hold {
+        match run_unless_moving(&with_queue).await {
+            // The hold does not depend on those keys.
+            Err(fault) if is_moving(&fault) || fault.remedy() == Some(Remedy::Access) => {}
+            reply => return parse_extended(reply?, fence),
+        }
+    }
+
+    let reply = if route.has_shards() && route.known_ledger(name).is_some_and(Ledger::is_kept) {
+        match run_unless_moving(keys).await {
+            // The lease and the ledger may be on two members for as long as their slot moves. The
+            // holder must not lose its lock for that, so the ledger waits for a later renewal.
+            Err(fault) if is_moving(&fault) => {
+                let without_ledger = Ledger::Unneeded.call(script, keys, true);
+                route.execute(arguments(without_ledger)).await?
+            }
+            reply => reply?,
+        }
+    } else {
+        run_on_primary(route, name, script, keys, &arguments).await?
+    };
+    parse_extended(reply, fence)
+}
+
+fn parse_extended(reply: Reply, fence: u64) -> Result<Extended, NodeFault> {
     Ok(match reply {
         Reply::Int(2) => Extended::Retaken,
         Reply::Int(1) => Extended::Extended(None),
@@ -132,16 +124,16 @@ async fn extend_in_batch(
     claim: &Claim,
     if_free: IfFree,
 ) -> Result<Option<Extended>, NodeFault> {
-    let puts_back = matches!(claim.purpose, Purpose::PutBack(_));
-    let is_renewal = if_free == IfFree::Leave && claim.purpose == Purpose::Work;
-    if claim.token.is_shared()
-        || !(is_renewal || puts_back && Box::pin(await_proof(route, &claim.name)).await)
-    {
-        return Ok(None);
-    }
+    let may_batch = match claim.purpose {
+        _ if claim.token.is_shared() => false,
+        Purpose::Work => if_free == IfFree::Leave,
+        // A new connection must first prove that its server is not sharded.
+        Purpose::PutBack(_) => Box::pin(await_proof(route, &claim.name)).await,
+        _ => false,
+    };
     // An extension that a batch cannot serve takes another round trip. With the read of the marker, that
     // may be too much for a distant server, and the holder would lose its lock.
-    if route.may_fail_over() {
+    if !may_batch || route.may_fail_over() {
         return Ok(None);
     }
 

@@ -23,7 +23,7 @@ pub(super) fn held_back_for(route: &Route, claim: &Claim) -> Option<Duration> {
     let rule = claim.pause_rule?;
     let is_caller = matches!(
         claim.purpose,
-        Purpose::Work | Purpose::Requeue | Purpose::Rejoin
+        Purpose::Work | Purpose::Requeue | Purpose::EnterAfterFlush
     );
     route.single().filter(|_| is_caller)?.held_back_for(rule)
 }
@@ -75,16 +75,23 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
     let shortest = claims.iter().map(|it| held_back_for(route, it)).min();
 
     if let Some(left) = shortest.flatten() {
+        // The server pauses.
         let answer = Box::pin(answer_without_entry(route, &claims, left)).await;
         answer.map_or(Entry::without_grant_for(left), Entry::Answered)
-    } else if claims.iter().any(|claim| claim.purpose == Purpose::Rejoin) {
+    } else if claims
+        .iter()
+        .any(|claim| claim.purpose == Purpose::EnterAfterFlush)
+    {
+        // A holder may be about to put its lease back.
         Entry::WithoutGrant {
             again: ASK_AGAIN,
             left: PUT_BACK_TIME,
         }
     } else if let Some((ago, head_start)) = just_ended(route, claims[0]) {
-        let left = Box::pin(wait_for_others(route, &claims, head_start)).await;
-        left.checked_sub(ago)
+        // The pause is over for this client, but perhaps not for the other waiters.
+        let delay = Box::pin(wait_for_others(route, &claims, head_start)).await;
+        delay
+            .checked_sub(ago)
             .map_or(Entry::Usual, Entry::without_grant_for)
     } else {
         Entry::Usual
@@ -106,8 +113,9 @@ async fn answer_without_entry(route: &Route, claims: &[&Claim], left: Duration) 
     Some(entered)
 }
 
-/// If the pause has just ended for a queued waiter with a fence, returns how long ago, and how much sooner than
-/// for other clients.
+/// If the pause has just ended for a queued waiter with a fence, returns how long ago, and the waiter's *head start*.
+///
+/// Clients estimate the server's start, so the pause may end that much later for the others.
 fn just_ended(route: &Route, claim: &Claim) -> Option<(Duration, Duration)> {
     if claim.purpose != Purpose::Requeue || claim.fence.is_none() {
         return None;

@@ -68,7 +68,7 @@ pub(super) async fn date_primary(
     }
 
     // A primary that restarts from a snapshot also names a former history. The proof that it was never a
-    // replica can vanish, so it is stored as the special date `NEVER`.
+    // replica can vanish, so a new proof is stored below, on the server and in this process, as the date `NEVER`.
     let primary = info.incarnation();
     let remembered = known_dates::get(&primary);
     let known = match (was_never_replica(info, stats), remembered) {
@@ -79,16 +79,19 @@ pub(super) async fn date_primary(
 
     let mut reading = Reading::take(open, info, known, prefix, account).await?;
     let mut age = reading.age();
-    if info.replicas > 0 && reading.may_list && age <= Some(PauseRule::LONGEST) {
-        let linked = age_of_oldest_link(open, account).await?;
-        if let Some(linked) = linked.filter(|linked| Some(*linked) > age) {
-            let date = reading
-                .now
-                .map(|now| now.saturating_sub(linked.as_micros() as u64));
-            if date.is_some() {
-                reading = Reading::take(open, info, date, prefix, account).await?;
-            }
-            age = Some(linked);
+
+    // While a pause may still last, a replica's link may prove that the promotion is older.
+    let may_pause = age.is_none_or(|age| age <= PauseRule::LONGEST);
+    if may_pause
+        && info.replicas > 0
+        && reading.may_list
+        && let Some(link_age) = age_of_oldest_link(open, account).await?
+        && age.is_none_or(|age| age < link_age)
+    {
+        age = Some(link_age);
+        if let Some(now) = reading.now {
+            let linked_at = now.saturating_sub(link_age.as_micros() as u64);
+            reading = Reading::take(open, info, Some(linked_at), prefix, account).await?;
         }
     }
 

@@ -43,9 +43,8 @@ fn shows_no_role_change(earlier: &ServerInfo, later: Option<&CommandCounts>) -> 
 
 /// Returns true if the server's reply to `INFO stats` proves that this process has followed no other.
 ///
-/// The proof is no input from replication, and too few commands for a promotion. A replica that has not
-/// synchronised has no input either, and one command promotes it. But it lacks a backlog, which only a process
-/// that starts as a primary restores. That process needs two commands, to be demoted and promoted.
+/// The proof is that it has had no input from replication. But neither has a replica that was promoted before it
+/// synchronised, so the counts of commands must rule that out. Only a process that starts as a primary restores a backlog.
 pub(super) fn was_never_replica(info: &ServerInfo, stats: &str) -> bool {
     let Some(counts) = info
         .command_counts
@@ -55,12 +54,14 @@ pub(super) fn was_never_replica(info: &ServerInfo, stats: &str) -> bool {
         return false;
     };
     // The calls of REPLICAOF, SLAVEOF and FAILOVER.
-    let has_kept_role = match counts.role_changes {
+    let was_not_promoted = match counts.role_changes {
+        // Without a command, only a cluster can promote it.
         [0, 0, 0] => info.has_backlog || !info.is_cluster,
+        // A process that has started as a primary needs two commands, to be demoted and promoted.
         [1, 0, 0] | [0, 1, 0] | [0, 0, 1] => info.has_backlog,
         _ => false,
     };
-    has_kept_role && field(stats, "total_net_repl_input_bytes") == Some("0")
+    was_not_promoted && field(stats, "total_net_repl_input_bytes") == Some("0")
 }
 
 /// Returns true if the server cannot have lost the trace of a promotion.

@@ -53,9 +53,7 @@ struct State {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
     is_local: bool,
-    is_first: bool,
-    /// A server that counts as the first only because nobody has read the other clients' signs.
-    unchecked: Option<LocalServer>,
+    first: First,
     promotion: Promotion,
     has_kept_data: bool,
     is_witnessed: bool,
@@ -65,6 +63,27 @@ pub(crate) struct Evidence {
     pub(crate) ends_detour: bool,
     /// A silent address that the client has passed to reach an unknown server, and when.
     silence: Option<(SocketAddr, TimerInstant)>,
+}
+
+/// Whether a server is the first at its local address, and so has no predecessor that held leases.
+#[derive(Clone, Debug, Default, PartialEq)]
+enum First {
+    #[default]
+    No,
+    Yes,
+    /// It counts as the first, but the other clients' signs were not read.
+    Assumed(LocalServer),
+}
+
+impl First {
+    /// Reads the signs, if that was not done yet.
+    fn checked(&self) -> Self {
+        match self {
+            Self::Assumed(server) if server.is_first() => Self::Yes,
+            Self::Assumed(_) | Self::No => Self::No,
+            Self::Yes => Self::Yes,
+        }
+    }
 }
 
 impl ServerWatch {
@@ -111,10 +130,10 @@ impl ServerWatch {
             let Some(mode) = state.mode.filter(|_| self.may_grant(info)) else {
                 return Ok(evidence);
             };
-            evidence.unchecked = LocalServer::at(endpoint, peer, info.run_id());
-            evidence.is_local = evidence.unchecked.is_some();
-            evidence.is_first = evidence.is_local;
-            state.first_met = state.first_met.take().or(evidence.unchecked.clone());
+            if let Some(server) = LocalServer::at(endpoint, peer, info.run_id()) {
+                state.first_met.get_or_insert_with(|| server.clone());
+                (evidence.is_local, evidence.first) = (true, First::Assumed(server));
+            }
             state.show_signs();
             (mode, state.prefix.clone())
         };
@@ -123,12 +142,12 @@ impl ServerWatch {
             .started()
             .is_some_and(|at| at.elapsed() > PauseRule::LONGEST);
         if mode == PauseMode::Unattended || (mode == PauseMode::Default && !is_old) {
-            evidence.is_first = evidence.unchecked.take().is_some_and(|it| it.is_first());
+            evidence.first = evidence.first.checked();
         }
         if mode != PauseMode::Off && self.failover == Failover::Never {
             evidence.promotion = date_primary(open, (info, stats), &prefix, account).await?;
         }
-        if mode == PauseMode::Unattended && !evidence.is_first {
+        if mode == PauseMode::Unattended && evidence.first == First::No {
             evidence.has_kept_data = has_kept_data(open, account).await?;
         }
         Ok(evidence)
@@ -150,11 +169,14 @@ impl ServerWatch {
         evidence.silence = info.silent_address.map(|it| (it, TimerInstant::now()));
 
         let (evidence, loss) = match state.known.take() {
+            // The same primary as before.
             Some((earlier, known)) if info.continues(&earlier) => {
                 let flush = has_missed_flush.then_some(Forgetting::Flush);
                 (known.updated_by(&evidence, &info), flush)
             }
+            // The first server that the client meets.
             None if !info.was_replica() => (evidence, None),
+            // Another server, or one that the client has known as a replica.
             _ => {
                 let evidence = evidence.witnessed(&info);
                 let cause = match evidence.promotion.date() {
@@ -222,22 +244,23 @@ impl ServerWatch {
             .filter_map(|(it, node)| Some((it.upgrade()?, node)))
     }
 
-    /// Checks whether the server is the first at its address, if the handshake skipped that for its age. A job
-    /// needs to know, because its lost record matters for longer than any pause.
+    /// Checks whether the server is the first at its address, if the handshake skipped that because the server was
+    /// older than any pause. A [job](crate::Once) needs to know, because a lost run record matters for longer.
     pub(crate) fn look_far_back(&self) {
-        let unchecked = |state: &State| match (state.mode, &state.known) {
-            (Some(PauseMode::Default), Some((_, evidence))) => evidence.unchecked.clone(),
-            _ => None,
-        };
-        let Some(server) = unchecked(&self.state.lock()) else {
-            return;
+        let assumed = match &*self.state.lock() {
+            State {
+                mode: Some(PauseMode::Default),
+                known: Some((_, evidence)),
+                ..
+            } => evidence.first.clone(),
+            _ => return,
         };
         // Without the lock, because this is slow. The client may reach another server meanwhile.
-        let is_first = server.is_first();
+        let checked = assumed.checked();
         if let Some((_, evidence)) = &mut self.state.lock().known
-            && evidence.unchecked.take_if(|it| *it == server).is_some()
+            && evidence.first == assumed
         {
-            evidence.is_first = is_first;
+            evidence.first = checked;
         }
     }
 
@@ -257,6 +280,7 @@ impl ServerWatch {
 
         let (info, evidence) = state.known.as_ref()?;
         let (since, promoted_at) = match self.failover {
+            // This setting ignores promotions, so a takeover only stands in for a start that is unknown.
             Failover::Off => (info.started().or(info.took_over_at()), None),
             _ => (
                 info.started().max(info.took_over_at()),
@@ -264,11 +288,12 @@ impl ServerWatch {
             ),
         };
         let elapsed = |at: TimerInstant| at.elapsed();
+        let is_first = !matches!(evidence.first, First::No);
         Some(ServerRun {
             // The usual local server needs no reading of the clock.
-            age: since.filter(|_| !evidence.is_first).map(elapsed),
+            age: since.filter(|_| !is_first).map(elapsed),
             is_local: evidence.is_local,
-            is_first: evidence.is_first,
+            is_first,
             since_promotion: promoted_at.map(elapsed),
             since_start: promoted_at.and(info.started()).map(elapsed),
             has_kept_data: evidence.has_kept_data,
@@ -304,8 +329,7 @@ impl Evidence {
     /// Adds that the client has just seen this server take over.
     fn witnessed(self, info: &ServerInfo) -> Self {
         Self {
-            is_first: false,
-            unchecked: None,
+            first: First::No,
             is_witnessed: true,
             promotion: self.promotion.witnessed(info.was_replica()),
             ..self

@@ -1,7 +1,7 @@
 //! Returns to an address that a dial has passed, as soon as a primary answers there (protocol §5).
 //!
-//! One dial is always waiting at a silent address. It is repeated only while the connection is in use, so an
-//! idle client does not dial.
+//! One dial stays open at a silent address. A new one starts only if the connection was used since, or a lock is
+//! held, so an idle client does not dial.
 
 use std::future::pending;
 use std::sync::{Arc, Weak};
@@ -15,7 +15,8 @@ use crate::node::redis::connection::addresses::Detour;
 use crate::node::redis::connection::dial::DIAL_AGAIN;
 use crate::node::redis::connection::open::Connection;
 
-/// Returns the `old` connection once one of the `passed` addresses has replaced it, and `None` if it is gone.
+/// Returns the `old` connection once one of the `passed` addresses has replaced it. Never returns if all of them
+/// lead to replicas. Returns `None`, as each `?` here does, once the connection or its client is gone.
 ///
 /// SAFETY RULE (protocol §5): the client switches even to another run id, because new clients use that server.
 /// Its guards are lost if the two servers are unrelated.
