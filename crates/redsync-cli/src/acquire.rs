@@ -28,7 +28,7 @@ use crate::show::slots::{HOLDS_THE_NAME, plain_holder};
 use crate::show::time::now_in_millis;
 use crate::store::nodes::Client;
 use crate::store::origin::Origin;
-use crate::store::risks::{self, Warning};
+use crate::store::risks;
 
 /// How long the client keeps the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +63,15 @@ impl AcquireArgs {
     fn lease(&self) -> Duration {
         self.expiry()
             .saturating_add(self.lock_delay.unwrap_or_default())
+    }
+
+    pub(crate) fn has_lock_delay(&self) -> bool {
+        self.lock_delay.is_some_and(|delay| !delay.is_zero())
+    }
+
+    /// Returns the exit for a lock that is still held when the wait ends.
+    pub(crate) fn taken_exit(&self) -> Exit {
+        self.conflict_exit_code.map_or(Exit::Taken, Exit::Conflict)
     }
 
     /// Returns true if a lease outlasts the usual pause after a restart.
@@ -140,7 +149,7 @@ pub(crate) async fn acquire_slots(
     let permits = run.permits.unwrap_or(1);
 
     // A wait with a limit cannot deadlock.
-    if args.wait().is_none() && !args.gives_up_at_once() {
+    if !args.has_wait_limit() {
         signals
             .or_signal(nesting::refuse_full(client, name, (slots, permits)))
             .await?;
@@ -232,7 +241,7 @@ fn explain_refusal(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure 
     }
 
     let mut failure = failure;
-    failure.exit = args.conflict_exit_code.map_or(Exit::Taken, Exit::Conflict);
+    failure.exit = args.taken_exit();
     if waited < NOTICEABLE_WAIT {
         return failure;
     }
@@ -327,7 +336,7 @@ impl<'a> Waiting<'a> {
         names.dedup();
 
         // A wait with a limit cannot deadlock.
-        if args.wait().is_none() && !args.gives_up_at_once() {
+        if !args.has_wait_limit() {
             for name in &names {
                 signals
                     .or_signal(nesting::refuse_deadlock(client, name))
@@ -356,7 +365,7 @@ impl<'a> Waiting<'a> {
             _ => None,
         };
         self.client
-            .restart_guard_for(self.lease().max(at_least.unwrap_or_default()))
+            .restart_guard_for(self.args.lease().max(at_least.unwrap_or_default()))
     }
 
     fn pause_rule(&self) -> Option<PauseRule> {
@@ -398,11 +407,6 @@ impl<'a> Waiting<'a> {
             reason,
             fix,
         })
-    }
-
-    /// Returns how long the nodes keep a lease.
-    fn lease(&self) -> Duration {
-        self.args.lease()
     }
 
     /// Builds the library's lock options from the arguments, without the wait's limit.
@@ -504,11 +508,7 @@ impl<'a> Waiting<'a> {
                     self.advice_on_foreign_key(name),
                     name = quoted(name)
                 );
-                let warning = Warning {
-                    message,
-                    cause: holder.token().to_owned(),
-                };
-                risks::report_warnings(NO_LOCK, &self.warning_subject(name), &[warning], report);
+                self.warn_of_key(name, holder.token(), &message, report);
                 self.has_warned_of_key.set(true);
                 break;
             }
@@ -580,17 +580,22 @@ impl<'a> Waiting<'a> {
         let Some(value) = value else { return };
 
         let name = name.as_str();
-        let warning = Warning {
-            message: self.advice_on_foreign_key(name),
-            cause: value.to_owned(),
-        };
-        risks::report_warnings(NO_LOCK, &self.warning_subject(name), &[warning], report);
+        self.warn_of_key(name, value, &self.advice_on_foreign_key(name), report);
+    }
+
+    /// Prints `message` about the key `name`. With `--quiet`, a changed `value` makes the warning new. The
+    /// value is never printed, because it may be secret.
+    fn warn_of_key(&self, name: &str, value: &str, message: &str, report: &Report) {
+        let risk = format!("{message} {value}");
+        if risks::is_new(NO_LOCK, &self.warning_subject(name), &risk, report) {
+            report.warning(NO_LOCK, message);
+        }
     }
 
     /// Lets `--quiet` warn again if other data returns to the keys that the client has just locked.
     fn forget_foreign_keys(&self, report: &Report) {
         for name in &self.names {
-            risks::report_warnings(NO_LOCK, &self.warning_subject(name), &[], report);
+            risks::report(NO_LOCK, &self.warning_subject(name), &[], report);
         }
     }
 

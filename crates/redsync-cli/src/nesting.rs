@@ -77,30 +77,33 @@ impl Enclosing {
         let is_own = |own: &str| own == token || token == Token::READERS && is_reader(own);
         self.0.iter().any(|(n, t)| n == name && is_own(t))
     }
+
+    /// Returns true if the nodes confirm that an enclosing `run` holds the lock `name`.
+    async fn still_holds(&self, client: &Client, name: &str) -> bool {
+        if !self.0.iter().any(|(held, _)| held == name) {
+            return false;
+        }
+
+        // Without a quorum, the attempt to lock reports the error.
+        let Ok(inspection) = client.redsync.inspect(name).await else {
+            return false;
+        };
+        let holder = inspection.holder();
+        holder.is_some_and(|holder| self.holds(name, holder.token()))
+    }
 }
 
 /// Fails if an enclosing `run` holds the lock on these nodes.
 pub(crate) async fn refuse_deadlock(client: &Client, name: &str) -> Result<(), Failure> {
     let enclosing = Enclosing::from_environment();
-    if !enclosing.0.iter().any(|(held, _)| held == name) {
-        return Ok(());
+    if enclosing.still_holds(client, name).await {
+        let message = format!(
+            "lock {} is held by an enclosing `redsync run`: waiting for it would deadlock (see REDSYNC_HELD in `man redsync`)",
+            quoted(name)
+        );
+        return Err(Failure::new(Exit::Usage, "would_deadlock", message));
     }
-
-    // Without a quorum, the attempt to lock reports the error.
-    let Ok(inspection) = client.redsync.inspect(name).await else {
-        return Ok(());
-    };
-    match inspection.holder() {
-        Some(holder) if enclosing.holds(name, holder.token()) => Err(Failure::new(
-            Exit::Usage,
-            "would_deadlock",
-            format!(
-                "lock {} is held by an enclosing `redsync run`: waiting for it would deadlock (see REDSYNC_HELD in `man redsync`)",
-                quoted(name)
-            ),
-        )),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 /// Fails if enclosing `run` commands hold so many slots of a semaphore that `permits` can never be
@@ -117,24 +120,16 @@ pub(crate) async fn refuse_full(
 
     let mut held = 0;
     for slot in (0..slots).filter_map(|slot| name.slot(slot).ok()) {
-        if enclosing.0.iter().any(|(held, _)| held == slot.as_str())
-            && let Ok(inspection) = client.redsync.inspect(&slot).await
-            && inspection
-                .holder()
-                .is_some_and(|holder| enclosing.holds(slot.as_str(), holder.token()))
-        {
+        if enclosing.still_holds(client, slot.as_str()).await {
             held += 1;
         }
     }
 
     if held > 0 && permits > slots.saturating_sub(held) {
-        return Err(Failure::new(
-            Exit::Usage,
-            "would_deadlock",
-            format!(
-                "enclosing `redsync run` commands hold {held} of the {slots} slots of {name:?}: waiting would deadlock"
-            ),
-        ));
+        let message = format!(
+            "enclosing `redsync run` commands hold {held} of the {slots} slots of {name:?}: waiting would deadlock"
+        );
+        return Err(Failure::new(Exit::Usage, "would_deadlock", message));
     }
     Ok(())
 }

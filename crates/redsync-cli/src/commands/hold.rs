@@ -102,11 +102,7 @@ pub(crate) async fn hold(
         return Err(report_loss(name, left, why));
     }
 
-    let has_lock_delay = args
-        .acquire
-        .lock_delay
-        .is_some_and(|delay| !delay.is_zero());
-    if may_have_crashed && has_lock_delay {
+    if may_have_crashed && args.acquire.has_lock_delay() {
         // No release: the program may have crashed with requests in flight, and the lock delay
         // covers those.
         drop(guards.into_leases());

@@ -58,11 +58,7 @@ pub(crate) async fn release(
     args: &RunArgs,
     ended: &Result<Ended, Failure>,
 ) -> Result<(), Error> {
-    let has_lock_delay = args
-        .acquire
-        .lock_delay
-        .is_some_and(|delay| !delay.is_zero());
-    if has_lock_delay && matches!(ended, Ok(Ended::ByRedsync(_))) {
+    if args.acquire.has_lock_delay() && matches!(ended, Ok(Ended::ByRedsync(_))) {
         // The command's requests may still be in flight, and the lock delay covers those.
         drop(guards.into_leases());
         return Ok(());

@@ -257,17 +257,9 @@ pub(crate) struct JobSignals {
 impl JobSignals {
     /// Installs the handlers. Call this before the command starts.
     pub(crate) fn listen() -> Result<Self, Failure> {
-        let unless_ignored = |signal| {
-            if sys::was_ignored_at_start(signal) {
-                Ok(None)
-            } else {
-                stream(signal).map(Some)
-            }
-        };
-
         Ok(Self {
-            stop_requests: unless_ignored(Signal::TSTP)?,
-            window_changes: unless_ignored(Signal::WINCH)?,
+            stop_requests: stream_unless_ignored(Signal::TSTP)?,
+            window_changes: stream_unless_ignored(Signal::WINCH)?,
             continued: stream(Signal::CONT)?,
             command_changed: stream(Signal::CHILD)?,
         })
@@ -309,10 +301,7 @@ pub(crate) struct StopRequests(Option<unix::Signal>);
 impl StopRequests {
     /// Call this after each command, so that the signals during that command do not count.
     pub(crate) fn listen() -> Self {
-        if sys::was_ignored_at_start(Signal::TSTP) {
-            return Self(None);
-        }
-        Self(stream(Signal::TSTP).ok())
+        Self(stream_unless_ignored(Signal::TSTP).unwrap_or_default())
     }
 
     /// Returns the result of `work`, and stops redsync at each TSTP until then.
@@ -347,6 +336,13 @@ async fn next_or_never(stream: Option<&mut unix::Signal>) {
         Some(stream) => drop(stream.recv().await),
         None => pending().await,
     }
+}
+
+fn stream_unless_ignored(signal: Signal) -> Result<Option<unix::Signal>, Failure> {
+    if sys::was_ignored_at_start(signal) {
+        return Ok(None);
+    }
+    stream(signal).map(Some)
 }
 
 fn stream(signal: Signal) -> Result<unix::Signal, Failure> {

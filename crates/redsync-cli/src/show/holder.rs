@@ -48,18 +48,22 @@ pub(crate) fn describe(holder: &Holder) -> String {
 
 /// Lists the readers: `2 readers: web-1:20 "report", web-3:7`.
 pub(crate) fn describe_readers(readers: &[Holder]) -> String {
-    let names: Vec<String> = readers.iter().take(MAX_NAMED).map(who).collect();
-    let more = match readers.len() - names.len() {
+    list("reader", readers.len() as u64, readers.iter().map(who))
+}
+
+/// Lists the first `names` of `total` clients: `12 readers: web-1:20, … and 2 more`.
+pub(super) fn list(noun: &str, total: u64, names: impl Iterator<Item = String>) -> String {
+    let names: Vec<String> = names.take(MAX_NAMED).collect();
+    let more = match total.saturating_sub(names.len() as u64) {
         0 => String::new(),
         more => format!(" and {more} more"),
     };
 
-    let number = readers.len();
-    let ending = if number == 1 { "" } else { "s" };
-    format!("{number} reader{ending}: {}{more}", names.join(", "))
+    let ending = if total == 1 { "" } else { "s" };
+    format!("{total} {noun}{ending}: {}{more}", names.join(", "))
 }
 
-/// How many readers a message names.
+/// How many clients a message names.
 const MAX_NAMED: usize = 10;
 
 /// Returns one reader as JSON. The members are those of a lock's holder.

@@ -6,6 +6,8 @@ use std::fmt;
 use redsync::inspect::{Holder, Inspection, NodeReport, QueueEntry};
 use serde_json::{Value, json};
 
+use crate::show::holder::list;
+
 /// The waiters of a lock, the next one first.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Queue<'a> {
@@ -78,29 +80,13 @@ impl<'a> Queue<'a> {
 /// `3 waiters: web-1:20, web-3:7, db-1:99`.
 impl fmt::Display for Queue<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.waiting {
-            0 => return f.write_str("no waiters"),
-            1 => f.write_str("1 waiter: ")?,
-            waiting => write!(f, "{waiting} waiters: ")?,
+        if self.is_empty() {
+            return f.write_str("no waiters");
         }
-
-        let names: Vec<String> = self
-            .first
-            .iter()
-            .take(MAX_NAMED)
-            .map(ToString::to_string)
-            .collect();
-        f.write_str(&names.join(", "))?;
-
-        match self.waiting.saturating_sub(names.len() as u64) {
-            0 => Ok(()),
-            more => write!(f, " and {more} more"),
-        }
+        let names = self.first.iter().map(ToString::to_string);
+        f.write_str(&list("waiter", self.waiting, names))
     }
 }
-
-/// How many waiters a message names.
-const MAX_NAMED: usize = 10;
 
 /// A position in the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,6 @@ use std::env;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use redsync::node::redacted;
 use serde_json::Value;
 
 use crate::cli::{Global, Switch};
@@ -75,10 +74,5 @@ pub(crate) fn is_set(variable: &str) -> bool {
 
 /// Returns a hash that identifies a variable's value without revealing its secrets.
 pub(crate) fn fingerprint(value: &str) -> String {
-    let addresses: Vec<String> = node_list::split(value)
-        .unwrap_or_default()
-        .into_iter()
-        .map(redacted)
-        .collect();
-    Origin::from_addresses(&addresses).to_string()
+    Origin::from_urls(&node_list::split(value).unwrap_or_default()).to_string()
 }

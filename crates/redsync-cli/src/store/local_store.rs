@@ -61,18 +61,12 @@ impl LocalStore {
             .mode(0o700)
             .create(&directory);
         if let Err(error) = created {
-            let ancestor = directory
-                .ancestors()
-                .find_map(|path| fs::metadata(path).ok().map(|found| (path, found)));
-            let owner = match ancestor.filter(|(_, found)| found.uid() != me.as_raw()) {
-                Some((path, found)) => {
-                    format!(
-                        " ({} belongs to user {})",
-                        path.display(),
-                        user_name(Uid::from_raw(found.uid()))
-                    )
+            let owner = match nearest_existing(&directory) {
+                Some((path, found)) if found.uid() != me.as_raw() => {
+                    let user = user_name(Uid::from_raw(found.uid()));
+                    format!(" ({} belongs to user {user})", path.display())
                 }
-                None => String::new(),
+                _ => String::new(),
             };
             return Err(cannot_use(format!(
                 "cannot create {}: {error}{owner}",
@@ -289,11 +283,7 @@ impl StateHome {
             .home
             .as_deref()
             .and_then(|home| Some((home, fs::metadata(home).ok()?)));
-        let existing = self
-            .state
-            .ancestors()
-            .find_map(|path| fs::metadata(path).ok().map(|found| (path, found)));
-        for (path, found) in home.into_iter().chain(existing) {
+        for (path, found) in home.into_iter().chain(nearest_existing(&self.state)) {
             let owner = Uid::from_raw(found.uid());
             // Accepts directories of root, because a container's user may have a home that root
             // created.
@@ -308,6 +298,12 @@ impl StateHome {
         }
         Ok(())
     }
+}
+
+/// Returns `path` if it exists, or else its nearest ancestor that does.
+fn nearest_existing(path: &Path) -> Option<(&Path, fs::Metadata)> {
+    path.ancestors()
+        .find_map(|path| Some((path, fs::metadata(path).ok()?)))
 }
 
 /// Fails for a directory of another user. Removes other users' write permission from this user's

@@ -28,12 +28,7 @@ pub(crate) fn report_known(
     is_complete: bool,
     report: &Report,
 ) {
-    let reported = if report.quiet {
-        record(&format!("{kind} {subject}"), risks, is_complete)
-    } else {
-        None
-    };
-
+    let reported = record(kind, subject, risks, is_complete, report);
     for risk in risks {
         if is_unreported(reported.as_deref(), risk) {
             report.warning(kind, risk);
@@ -41,40 +36,10 @@ pub(crate) fn report_known(
     }
 }
 
-/// A warning that does not quote its cause, because that may be secret.
-pub(crate) struct Warning {
-    pub(crate) message: String,
-    /// The text that the warning is about. It is never printed.
-    pub(crate) cause: String,
-}
-
-/// Works like [`report()`], but a warning also counts as new if its cause has changed.
-pub(crate) fn report_warnings(kind: &str, subject: &str, warnings: &[Warning], report: &Report) {
-    let risks: Vec<String> = warnings
-        .iter()
-        .map(|warning| format!("{} {}", warning.message, warning.cause))
-        .collect();
-    let reported = if report.quiet {
-        record(&format!("{kind} {subject}"), &risks, true)
-    } else {
-        None
-    };
-
-    for (warning, risk) in warnings.iter().zip(&risks) {
-        if is_unreported(reported.as_deref(), risk) {
-            report.warning(kind, &warning.message);
-        }
-    }
-}
-
 /// Returns true if a message about `risk` should be printed. `risk` is the only one of its `kind`
 /// that `subject` has.
 pub(crate) fn is_new(kind: &str, subject: &str, risk: &str, report: &Report) -> bool {
-    let reported = if report.quiet {
-        record(&format!("{kind} {subject}"), &[risk.to_owned()], true)
-    } else {
-        None
-    };
+    let reported = record(kind, subject, &[risk.to_owned()], true, report);
     is_unreported(reported.as_deref(), risk)
 }
 
@@ -83,9 +48,19 @@ fn is_unreported(record: Option<&str>, risk: &str) -> bool {
     record.is_none_or(|record| !record.contains(&record_line(risk)))
 }
 
-/// Records `risks`, and returns the previous record.
-fn record(subject: &str, risks: &[String], is_complete: bool) -> Option<String> {
-    let name = format!("risks/{:08x}", hash(subject));
+/// With `--quiet`, records `risks`, and returns the previous record.
+fn record(
+    kind: &str,
+    subject: &str,
+    risks: &[String],
+    is_complete: bool,
+    report: &Report,
+) -> Option<String> {
+    if !report.quiet {
+        return None;
+    }
+
+    let name = format!("risks/{:08x}", hash(&format!("{kind} {subject}")));
     if risks.is_empty() {
         let directory = LocalStore::existing_user_directory()?;
         if is_complete {
