@@ -172,7 +172,7 @@ pub(crate) struct Failure {
     explanation: Option<Box<Explanation>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Explanation {
     kind: &'static str,
     message: Message,
@@ -192,11 +192,7 @@ impl Failure {
             explanation: Some(Box::new(Explanation {
                 kind,
                 message: message.into(),
-                nodes: Vec::new(),
-                remedy: None,
-                facts: Vec::new(),
-                needs_doctor: false,
-                is_broken_pipe: false,
+                ..Explanation::default()
             })),
         }
     }
@@ -310,9 +306,8 @@ impl From<Error> for Failure {
                 message: in_command_terms(&error),
                 nodes,
                 remedy,
-                facts: Vec::new(),
                 needs_doctor: needs_doctor(&error),
-                is_broken_pipe: false,
+                ..Explanation::default()
             })),
         }
     }

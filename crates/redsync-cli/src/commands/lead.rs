@@ -4,7 +4,8 @@
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use redsync::{Guard, Guards};
+use futures_util::FutureExt;
+use redsync::Guards;
 use redsync_proto::words::{in_words, quoted};
 use rustix::process::Signal;
 use tokio::time::sleep;
@@ -32,14 +33,18 @@ pub(crate) async fn lead(
     report: &Report,
 ) -> Result<Exit, Failure> {
     let run = &args.run;
+    let policy = HoldPolicy::Renewed {
+        at_least: None,
+        at_most: run.max_hold,
+    };
     let mut backoff = Backoff::default();
     let mut stop_requests = StopRequests::default();
 
     loop {
-        let guard = match stop_requests
-            .obey_during(campaign(client, args, signals, report))
-            .await
-        {
+        // A candidate may wait for months, so the progress stays out of logs.
+        let progress = report.if_interactive();
+        let campaign = acquire(client, &run.name, &run.acquire, policy, signals, &progress);
+        let guard = match stop_requests.obey_during(campaign).await {
             // A candidate keeps campaigning through an outage of the nodes.
             Err(failure) if failure.exit == Exit::NoQuorum && !args.once => {
                 report.failure(&client.advise(failure));
@@ -66,7 +71,7 @@ pub(crate) async fn lead(
         let mut held = RunLock::new(&guards, watchdog(run, report), run, report);
         // The next leader's command must not run beside processes that this one left behind.
         held.ends_rest = true;
-        let ended = run_under(held, run, &[], reaper, signals).await;
+        let ended = run_under(held, run, reaper, signals).await;
         stop_requests = StopRequests::listen();
 
         // redsync releases the lock only after the command has ended, or has not started.
@@ -114,37 +119,8 @@ pub(crate) async fn lead(
     }
 }
 
-/// Waits until this candidate leads.
-async fn campaign(
-    client: &Client,
-    args: &LeadArgs,
-    signals: &mut Signals,
-    report: &Report,
-) -> Result<Guard, Failure> {
-    let run = &args.run;
-    let policy = HoldPolicy::Renewed {
-        at_least: None,
-        at_most: run.max_hold,
-    };
-    // A candidate may wait for months, so the progress stays out of logs.
-    acquire(
-        client,
-        &run.name,
-        &run.acquire,
-        policy,
-        signals,
-        &report.if_interactive(),
-    )
-    .await
-}
-
 async fn wait(pause: Duration, signals: &mut Signals) -> Result<(), Failure> {
-    signals
-        .or_signal(async {
-            sleep(pause).await;
-            Ok(())
-        })
-        .await
+    signals.or_signal(sleep(pause).map(Ok)).await
 }
 
 /// What a candidate does after its command has ended.

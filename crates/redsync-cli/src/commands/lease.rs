@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 
 use redsync::{Error, Guard, Lease};
 use rustix::fs::{OFlags, fcntl_getfl};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::acquire::{HoldPolicy, acquire};
 use crate::cli::{ExtendArgs, Global, LockArgs, UnlockArgs};
@@ -38,7 +38,7 @@ pub(crate) async fn lock(
 
     // Printed first, because the lock cannot be released without this line.
     let lease = guard.lease();
-    if let Err(failure) = report.result(&lease, || Value::Object(description(&guard, &lease))) {
+    if let Err(failure) = report.result(&lease, || description(&guard, &lease)) {
         let _ = guard.unlock().await;
         return Err(failure);
     }
@@ -74,8 +74,8 @@ pub(crate) async fn extend(
     // lease.
     let _ = guard.into_lease();
 
-    description.insert("outcome".into(), json!("extended"));
-    report.result(&lease, || Value::Object(description))?;
+    description["outcome"] = json!("extended");
+    report.result(&lease, || description)?;
     Ok(Exit::Success)
 }
 
@@ -120,19 +120,15 @@ pub(crate) async fn unlock(
     Ok(Exit::Success)
 }
 
-fn description(guard: &Guard, lease: &Lease) -> Map<String, Value> {
-    let members = [
-        ("lease", json!(lease.to_string())),
-        ("name", json!(lease.name().as_str())),
-        ("token", json!(lease.token().as_str())),
-        ("fence", json!(lease.fence())),
-        ("expiry_ms", millis(lease.expiry())),
-        ("valid_for_ms", millis(guard.remaining())),
-    ];
-    members
-        .into_iter()
-        .map(|(key, value)| (key.to_owned(), value))
-        .collect()
+fn description(guard: &Guard, lease: &Lease) -> Value {
+    json!({
+        "lease": lease.to_string(),
+        "name": lease.name().as_str(),
+        "token": lease.token().as_str(),
+        "fence": lease.fence(),
+        "expiry_ms": millis(lease.expiry()),
+        "valid_for_ms": millis(guard.remaining()),
+    })
 }
 
 /// Fails if stdout was closed at the start. The lease would be lost, and the lock would stay taken

@@ -188,17 +188,18 @@ fn column_width(mut lengths: Vec<usize>) -> usize {
 }
 
 fn row(lock: &ListedLock, holder: &Holder, now: u64) -> [String; 6] {
-    let [fence, waiters] = match purpose(lock) {
-        Some(purpose) => [purpose.to_owned(), String::new()],
-        None => [
-            lock.fence
-                .map_or_else(|| "no fence".to_owned(), |fence| format!("fence {fence}")),
-            match lock.waiting {
-                0 => "no waiters".to_owned(),
-                1 => "1 waiter".to_owned(),
-                waiting => format!("{waiting} waiters"),
-            },
-        ],
+    // Such a lease is not a lock, but a request to release one.
+    let is_request = lock.name.is_release_request() && lock.fence.is_none() && lock.waiting == 0;
+    let fence = match lock.fence {
+        _ if is_request => "asks to release the lock".to_owned(),
+        Some(fence) => format!("fence {fence}"),
+        None => "no fence".to_owned(),
+    };
+    let waiters = match lock.waiting {
+        _ if is_request => String::new(),
+        0 => "no waiters".to_owned(),
+        1 => "1 waiter".to_owned(),
+        waiting => format!("{waiting} waiters"),
     };
 
     [
@@ -214,12 +215,6 @@ fn row(lock: &ListedLock, holder: &Holder, now: u64) -> [String; 6] {
         fence,
         waiters,
     ]
-}
-
-/// Describes a lease that is not a lock, but a request to release one. `None` for a lock.
-fn purpose(lock: &ListedLock) -> Option<&'static str> {
-    let is_request = lock.name.is_release_request() && lock.fence.is_none() && lock.waiting == 0;
-    is_request.then_some("asks to release the lock")
 }
 
 /// Returns the locks that no client holds on a majority of nodes.

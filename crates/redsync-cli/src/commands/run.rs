@@ -31,7 +31,7 @@ pub(crate) async fn run(
 ) -> Result<Exit, Failure> {
     let (guards, watchdog) = lock(client, args, signals, report).await?;
     let held = RunLock::new(&guards, watchdog, args, report);
-    let ended = run_under(held, args, &[], reaper, signals).await;
+    let ended = run_under(held, args, reaper, signals).await;
 
     // redsync releases the locks only after the command has ended, or has not started.
     let lost = guards.lost();
@@ -67,15 +67,14 @@ pub(crate) async fn release(
     guards.unlock().await
 }
 
-/// Runs the command while the client holds the locks, with `variables` in its environment.
+/// Runs the command while the client holds the locks.
 pub(crate) async fn run_under(
     held: RunLock<'_>,
     args: &RunArgs,
-    variables: &[(&str, String)],
     reaper: &Reaper,
     signals: &mut Signals,
 ) -> Result<Ended, Failure> {
-    let started = Started::new(held, args, variables, reaper)?;
+    let started = Started::new(held, args, &[], reaper)?;
     started.supervise(reaper, signals).await
 }
 
@@ -87,7 +86,7 @@ pub(crate) struct Started<'a> {
 }
 
 impl<'a> Started<'a> {
-    /// Starts the command. After an error, no part of it has run.
+    /// Starts the command, with `variables` in its environment. After an error, no part of it has run.
     pub(crate) fn new(
         mut held: RunLock<'a>,
         args: &RunArgs,

@@ -14,6 +14,7 @@ use crate::process::process_table::Process;
 use crate::sys;
 
 /// Reaps the children that no other part of redsync waits for.
+#[derive(Default)]
 pub(crate) struct Reaper {
     /// The command. `child` reaps it.
     command: Cell<Option<Pid>>,
@@ -22,13 +23,6 @@ pub(crate) struct Reaper {
 }
 
 impl Reaper {
-    pub(crate) const fn new() -> Self {
-        Self {
-            command: Cell::new(None),
-            killed: Cell::new(None),
-        }
-    }
-
     /// Leaves the command to `child`. Call this directly after its start, before any await.
     pub(crate) fn exclude(&self, command: Pid) {
         self.command.set(Some(command));

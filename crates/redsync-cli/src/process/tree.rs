@@ -164,7 +164,8 @@ impl Tree {
     /// Sends SIGKILL to all processes that redsync may signal. `known` are those that an earlier
     /// scan found outside the group.
     pub(crate) fn kill(&self, known: &[Identity]) {
-        self.group.kill_with(&[known, &self.outside()].concat());
+        let outside = self.filter_outside(&self.processes().collect::<Vec<_>>());
+        self.group.kill_with(&[known, &outside].concat());
     }
 
     /// Returns true if no process is left. Zombies do not count.
@@ -230,11 +231,6 @@ impl Tree {
             .map(|process| process.pid)
             .filter(|pid| is_forbidden(*pid))
             .collect()
-    }
-
-    /// Returns the running processes outside the group.
-    fn outside(&self) -> Vec<Identity> {
-        self.filter_outside(&self.processes().collect::<Vec<_>>())
     }
 
     fn filter_outside(&self, processes: &[Process]) -> Vec<Identity> {

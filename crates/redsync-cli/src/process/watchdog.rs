@@ -245,31 +245,15 @@ const ARGUMENT: &str = "__watch";
 const DISMISSED: u64 = u64::MAX;
 const TERMINATED: u64 = u64::MAX - 1;
 
-/// A process that redsync starts from its own program.
-#[derive(Debug)]
-pub(crate) enum InternalProcess {
-    Watchdog,
-    TerminalSignalListener,
-}
-
-impl InternalProcess {
-    /// Returns `None` for an ordinary command line.
-    pub(crate) fn from_arguments() -> Option<Self> {
-        match env::args_os().nth(1)?.to_str()? {
-            ARGUMENT => Some(Self::Watchdog),
-            terminal_signals::ARGUMENT => Some(Self::TerminalSignalListener),
-            _ => None,
-        }
+/// Runs the watchdog or the terminal signal listener to its end, if redsync has started its own program
+/// as one of them. Returns `None` for an ordinary command line.
+pub(crate) fn run_internal_process() -> Option<Exit> {
+    match env::args_os().nth(1)?.to_str()? {
+        ARGUMENT => _ = watch(),
+        terminal_signals::ARGUMENT => terminal_signals::listen(),
+        _ => return None,
     }
-
-    /// Runs the process to its end.
-    pub(crate) fn run(self) -> Exit {
-        match self {
-            Self::Watchdog => _ = watch(),
-            Self::TerminalSignalListener => terminal_signals::listen(),
-        }
-        Exit::Success
-    }
+    Some(Exit::Success)
 }
 
 /// The main function of the watchdog. Returns `None` if there was nothing to end.

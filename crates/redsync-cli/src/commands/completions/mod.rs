@@ -2,8 +2,6 @@
 //! it so that `redsync run`, `lead` and `once` complete a command after the lock's name, as the
 //! shell would.
 
-use std::fmt::Write;
-
 use clap::{Command, CommandFactory};
 use clap_complete::{Generator, generate, shells};
 use redsync_proto::words::Topic;
@@ -67,17 +65,12 @@ fn options_with_values(separator: &str) -> String {
         .into_iter()
         .flat_map(Command::get_opts);
 
-    let mut options = String::new();
+    let mut options = Vec::new();
     for argument in arguments.filter(|argument| argument.get_action().takes_values()) {
-        if let Some(short) = argument.get_short() {
-            let _ = write!(options, "{separator}-{short}");
-        }
-        if let Some(long) = argument.get_long() {
-            let _ = write!(options, "{separator}--{long}");
-        }
+        options.extend(argument.get_short().map(|short| format!("-{short}")));
+        options.extend(argument.get_long().map(|long| format!("--{long}")));
     }
-
-    options.split_off(separator.len())
+    options.join(separator)
 }
 
 /// The placeholder for those options in the scripts.
