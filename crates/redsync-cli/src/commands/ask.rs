@@ -21,20 +21,14 @@ pub(crate) async fn ask(client: &Client, args: &AskArgs, report: &Report) -> Res
     let mutex = client.mutex(name, LockOptions::DEFAULT_EXPIRY);
     let is_first_request = mutex.request_release(&holder, &args.reason).await?;
 
+    let lock = quoted(name);
     let (text, outcome) = if is_first_request {
-        (
-            format!("asked {holder} to release lock {}", quoted(name)),
-            "asked",
-        )
+        (format!("asked {holder} to release lock {lock}"), "asked")
     } else {
-        (
-            format!(
-                "{holder} has already been asked to release lock {}; the first reason is \
-                 kept for a minute",
-                quoted(name)
-            ),
-            "asked_already",
-        )
+        let text = format!(
+            "{holder} has already been asked to release lock {lock}; the first reason is kept for a minute"
+        );
+        (text, "asked_already")
     };
     report.result(text, || {
         let mut object = json!({ "name": name, "outcome": outcome });

@@ -116,14 +116,9 @@ pub(crate) async fn hold(
             return Err(report_loss(name, Duration::ZERO, error.message()));
         }
         Err(error) => {
-            let why = with_next_step(&error);
-            report.warning(
-                "not_released",
-                &format!(
-                    "lock {} may stay taken until it expires: {why}",
-                    quoted(name)
-                ),
-            );
+            let (name, why) = (quoted(name), with_next_step(&error));
+            let message = format!("lock {name} may stay taken until it expires: {why}");
+            report.warning("not_released", &message);
         }
     }
     Ok(exit)
@@ -182,13 +177,9 @@ async fn signal_at_terminal(name: &str, signals: &mut Signals, report: &Report) 
         if io::stdin().is_terminal() {
             return Exit::Signal(signal);
         }
-        report.note(
-            "still_held",
-            &format!(
-                "received a signal, but still holds lock {} until stdin closes",
-                quoted(name)
-            ),
-        );
+        let name = quoted(name);
+        let message = format!("received a signal, but still holds lock {name} until stdin closes");
+        report.note("still_held", &message);
     }
 }
 

@@ -95,31 +95,25 @@ pub(super) async fn order(
 }
 
 fn describe(wish: Wish, name: &str, ordered: &Ordered) -> String {
+    let name = quoted(name);
     let run = match ordered.scheduled {
-        Some(time) => format!(
-            "the run of {name} for {}",
-            moment(time),
-            name = quoted(name)
-        ),
-        None => format!("the last run of {}", quoted(name)),
+        Some(time) => format!("the run of {name} for {}", moment(time)),
+        None => format!("the last run of {name}"),
     };
     let pause = (ordered.paused_until).map(|until| format!("is paused until {}", moment(until)));
 
     let mut parts = vec![match (wish, &pause) {
         _ if ordered.next.is_none() => {
-            format!(
-                "the order is stored, in case a machine remembers a job {}",
-                quoted(name)
-            )
+            format!("the order is stored, in case a machine remembers a job {name}")
         }
         (Wish::Retry, _) if ordered.is_due && ordered.scheduled.is_none() => {
-            format!("job {} is due", quoted(name))
+            format!("job {name} is due")
         }
         (Wish::Retry, _) if ordered.is_due => format!("{run} is due again"),
         (Wish::Retry, _) => format!("{run} no longer counts, but the job is not due"),
         (Wish::Skip, _) => format!("{run} is skipped"),
-        (Wish::Pause(_), Some(pause)) => format!("job {} {pause}", quoted(name)),
-        (Wish::Pause(_) | Wish::Resume, _) => format!("job {} is not paused", quoted(name)),
+        (Wish::Pause(_), Some(pause)) => format!("job {name} {pause}"),
+        (Wish::Pause(_) | Wish::Resume, _) => format!("job {name} is not paused"),
     }];
     if let (Wish::Retry | Wish::Skip, Some(pause)) = (wish, pause) {
         parts.push(format!("otherwise the job {pause}"));
@@ -141,29 +135,21 @@ fn describe(wish: Wish, name: &str, ordered: &Ordered) -> String {
 }
 
 fn explain(refusal: OrderRefusal, client: &Client, name: &str) -> Failure {
+    let name = quoted(name);
     let failure = |kind, message: String| Failure::new(Exit::Failure, kind, message);
     match refusal {
-        OrderRefusal::NoSchedule => failure(
-            "no_schedule",
-            format!(
-                "job {} uses --every, so it has no scheduled run to skip",
-                quoted(name)
-            ),
-        )
-        .with_fix("use --pause with --for"),
-        OrderRefusal::Running => failure(
-            "running",
-            format!("job {} is running, and may yet succeed", quoted(name)),
-        )
-        .with_fix("retry it when it has failed"),
-        OrderRefusal::Succeeded => failure(
-            "succeeded",
-            format!("the last run of {} has succeeded", quoted(name)),
-        )
-        .with_fix("to do its work once more, use `redsync run` with the same name"),
-        _ => client.with_location(failure(
-            "no_job",
-            format!("there is no job {}", quoted(name)),
-        )),
+        OrderRefusal::NoSchedule => {
+            let cause = format!("job {name} uses --every, so it has no scheduled run to skip");
+            failure("no_schedule", cause).with_fix("use --pause with --for")
+        }
+        OrderRefusal::Running => {
+            let cause = format!("job {name} is running, and may yet succeed");
+            failure("running", cause).with_fix("retry it when it has failed")
+        }
+        OrderRefusal::Succeeded => {
+            failure("succeeded", format!("the last run of {name} has succeeded"))
+                .with_fix("to do its work once more, use `redsync run` with the same name")
+        }
+        _ => client.with_location(failure("no_job", format!("there is no job {name}"))),
     }
 }

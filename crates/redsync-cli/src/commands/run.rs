@@ -155,29 +155,21 @@ pub(crate) async fn exit(
                 Error::Lost(lost) => cause(lost),
                 error => error.message(),
             };
-            let name = error.name().map_or(&*args.name, LockName::as_str);
-            report.warning(
-                "lost",
-                &format!(
-                    "lock {} was lost while the command ran: {why}",
-                    quoted(name)
-                ),
-            );
+            let name = quoted(error.name().map_or(&*args.name, LockName::as_str));
+            let message = format!("lock {name} was lost while the command ran: {why}");
+            report.warning("lost", &message);
             Ok(match args.on_lost {
                 OnLost::Terminate => Exit::Lost,
                 OnLost::Warn => exit_without_lock(status),
             })
         }
         (Ended::ByItself(status), Err(error)) => {
-            let name = error.name().map_or(&*args.name, LockName::as_str);
-            report.warning(
-                "not_released",
-                &format!(
-                    "the command has ended, but lock {name} may stay taken until it expires: {}",
-                    with_next_step(&error),
-                    name = quoted(name)
-                ),
+            let name = quoted(error.name().map_or(&*args.name, LockName::as_str));
+            let message = format!(
+                "the command has ended, but lock {name} may stay taken until it expires: {}",
+                with_next_step(&error)
             );
+            report.warning("not_released", &message);
             Ok(Exit::Command(status))
         }
     }

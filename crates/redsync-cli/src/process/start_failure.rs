@@ -20,21 +20,20 @@ pub(crate) fn start_failure(command: &[OsString], error: &io::Error) -> Failure 
     let name = command.first().map_or_default(OsString::as_os_str);
     // If the user forgets --node, the "command" is the node's URL, which may contain a password.
     let program = masked(name.to_string_lossy().into_owned());
+    let shown = quoted(&program);
 
     if error.kind() == io::ErrorKind::NotFound {
         let message = match describe_missing_interpreter(name) {
-            Some(missing) => missing.preceded_by(format!("cannot start {}: ", quoted(&program))),
-            None if is_shell_syntax(&program) => format!(
-                "command {} not found; if it is shell text, write -c before it",
-                quoted(&program)
-            )
-            .into(),
-            None => format!("command {} not found", quoted(&program)).into(),
+            Some(missing) => missing.preceded_by(format!("cannot start {shown}: ")),
+            None if is_shell_syntax(&program) => {
+                format!("command {shown} not found; if it is shell text, write -c before it").into()
+            }
+            None => format!("command {shown} not found").into(),
         };
         return Failure::new(Exit::NotFound, "command_not_found", message);
     }
 
-    let cannot = format!("cannot execute {}", quoted(&program));
+    let cannot = format!("cannot execute {shown}");
     match Errno::from_io_error(error) {
         Some(
             Errno::ACCESS

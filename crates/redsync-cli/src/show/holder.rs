@@ -95,6 +95,12 @@ pub(crate) fn who(holder: &Holder) -> String {
     }
 }
 
+/// Says when the holder requested its lease, after a blank. Empty if its token does not show that.
+pub(crate) fn when(holder: &Holder) -> String {
+    let since = holder.since();
+    since.map_or_default(|since| format!(" {}", ago(since, now_in_millis())))
+}
+
 /// Describes the lease's remaining time. That applies to a renewing holder too, which may be dead.
 pub(crate) fn describe_time_left(holder: &Holder) -> String {
     match (holder.time_left(), holder.renews()) {

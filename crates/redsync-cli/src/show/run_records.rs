@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::show::holder;
-use crate::show::time::{ago, now_in_millis, utc};
+use crate::show::time::{now_in_millis, utc};
 use crate::store::nodes::Client;
 use crate::text::names;
 
@@ -166,15 +166,8 @@ impl<'a> RunRecord<'a> {
 
     /// Describes the run: `ran on web-1:20 3 min 2 s ago (2026-07-29T08:02:43Z)`.
     fn run(&self) -> String {
-        let when = self
-            .holder
-            .since()
-            .map(|since| format!(" {}", ago(since, now_in_millis())));
-        format!(
-            "ran on {}{}",
-            holder::who(self.holder),
-            when.unwrap_or_default()
-        )
+        let (who, when) = (holder::who(self.holder), holder::when(self.holder));
+        format!("ran on {who}{when}")
     }
 
     /// Returns `; it is due again in 5 min`, or nothing if the record does not show that.

@@ -12,7 +12,7 @@ use crate::commands::orders::Wish;
 use crate::exit::Exit;
 use crate::report::{Report, millis};
 use crate::show::holder;
-use crate::show::time::{ago, moment, now_in_millis};
+use crate::show::time::{moment, now_in_millis};
 use crate::store::nodes::Client;
 use crate::store::risks;
 
@@ -150,10 +150,9 @@ impl Skips<'_> {
     /// Explains a skip because of the `last` run.
     async fn after_run(&self, last: LastRun) -> Skip {
         let Self { client, args, .. } = *self;
-        let (name, who) = (&args.run.name, holder::who(&last.holder));
-        let when = (last.holder.since()).map(|since| format!(" {}", ago(since, now_in_millis())));
-        let (when, due_in) = (when.unwrap_or_default(), in_words(last.due_in));
-        let retry = Wish::Retry.command(client, name);
+        let (name, who) = (quoted(&args.run.name), holder::who(&last.holder));
+        let (when, due_in) = (holder::when(&last.holder), in_words(last.due_in));
+        let retry = Wish::Retry.command(client, &args.run.name);
         let next = match last.is_next_called_off {
             true => "an operator has called off its next run".to_owned(),
             false => format!("it is due again in {due_in}"),
@@ -162,32 +161,18 @@ impl Skips<'_> {
         let (kind, message) = if last.has_other_schedule {
             let why = format!("it ran on {who} under another schedule");
             let fix = "if these are two jobs, give each its own name";
-            (
-                "ran",
-                format!("{} is skipped, because {why}; {fix}", quoted(name)),
-            )
+            ("ran", format!("{name} is skipped, because {why}; {fix}"))
         } else if self.has_failed().await {
             let why = "--at-most-once does not repeat it";
-            (
-                "failed",
-                format!(
-                    "{} failed on {who}{when}, and {why}; to retry it, run {retry}, and then call it again",
-                    quoted(name)
-                ),
-            )
-        } else {
+            let fix = format!("to retry it, run {retry}, and then call it again");
+            let message = format!("{name} failed on {who}{when}, and {why}; {fix}");
+            ("failed", message)
+        } else if args.at_most_once && args.every.is_some() {
             // A job with a period stores no outcome.
-            let may_have_failed = args.at_most_once && args.every.is_some();
-            let advice =
-                may_have_failed.then(|| format!("; if that run has failed, retry it with {retry}"));
-            (
-                "ran",
-                format!(
-                    "{name} ran on {who}{when}; {next}{}",
-                    advice.unwrap_or_default(),
-                    name = quoted(name)
-                ),
-            )
+            let fix = format!("if that run has failed, retry it with {retry}");
+            ("ran", format!("{name} ran on {who}{when}; {next}; {fix}"))
+        } else {
+            ("ran", format!("{name} ran on {who}{when}; {next}"))
         };
         Skip {
             kind,
