@@ -170,16 +170,15 @@ mod tests {
         assert_eq!(numbers, [4, 7, 8, 9]);
     }
 
+    fn with_hidden_start(mut process: Process) -> Process {
+        process.started = UNKNOWN_START;
+        process
+    }
+
     #[test]
     fn a_hidden_start_does_not_make_a_process_another_one() {
         let own = Process::from_pid(getpid()).unwrap();
-        assert!(
-            Process {
-                started: UNKNOWN_START,
-                ..own
-            }
-            .may_have_started_at(own.started)
-        );
+        assert!(with_hidden_start(own).may_have_started_at(own.started));
         assert!(own.may_have_started_at(UNKNOWN_START));
         assert!(!own.may_have_started_at(own.started + 1));
     }
@@ -187,19 +186,11 @@ mod tests {
     #[test]
     fn a_process_with_a_hidden_start_in_another_group_is_another_process() {
         let own = Process::from_pid(getpid()).unwrap();
-        let hidden = Process {
-            started: UNKNOWN_START,
-            ..own
-        };
+        let hidden = with_hidden_start(own);
         assert!(hidden.is_same_as(&own) && own.is_same_as(&hidden));
-        assert!(
-            !Process {
-                group: None,
-                ..hidden
-            }
-            .is_same_as(&own)
-        );
-        assert!(Process { group: None, ..own }.is_same_as(&own));
+        let moved = Process { group: None, ..own };
+        assert!(!with_hidden_start(moved).is_same_as(&own));
+        assert!(moved.is_same_as(&own));
     }
 
     #[test]

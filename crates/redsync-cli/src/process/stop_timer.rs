@@ -108,13 +108,13 @@ mod tests {
 
     #[test]
     fn the_group_and_known_processes_stop_while_the_caller_is_busy() {
-        let mut children = [Command::new("sh")
+        let mut child = Command::new("sh")
             .args(["-c", "setsid sleep 60 & wait"])
             .process_group(0)
             .spawn()
-            .unwrap()];
+            .unwrap();
         let scanner = DescendantScanner::new(None, NO_TOKEN);
-        scanner.set_group(Group::new(Pid::from_child(&children[0])));
+        scanner.set_group(Group::new(Pid::from_child(&child)));
         wait_until("one has left the group", Duration::from_secs(10), || {
             scanner
                 .scan()
@@ -139,9 +139,7 @@ mod tests {
         );
 
         scanner.send(&scanner.processes(), Signal::KILL);
-        for child in &mut children {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        child.kill().unwrap();
+        child.wait().unwrap();
     }
 }

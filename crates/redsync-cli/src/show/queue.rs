@@ -131,17 +131,14 @@ mod tests {
 
     #[test]
     fn positions_are_ordinal_numbers() {
-        let entries = [1, 2, 3, 4, 10, 11, 12, 13, 20, 21, 22, 23, 24, 100]
-            .map(|n| Position::Nth(n).to_string());
-        let numbers: Vec<&str> = entries
-            .iter()
-            .map(|entry| entry.strip_suffix(" in queue").unwrap())
-            .collect();
-        let expected = [
+        for ordinal in [
             "1st", "2nd", "3rd", "4th", "10th", "11th", "12th", "13th", "20th", "21st", "22nd",
             "23rd", "24th", "100th",
-        ];
-        assert_eq!(numbers, expected);
+        ] {
+            let number = ordinal.trim_end_matches(char::is_alphabetic);
+            let position = Position::Nth(number.parse().unwrap());
+            assert_eq!(position.to_string(), format!("{ordinal} in queue"));
+        }
     }
 
     #[test]
