@@ -94,8 +94,7 @@ pub(crate) const STALL: Duration = Duration::from_millis(50);
 /// True if `url` names a Redis or Valkey server.
 #[cfg(feature = "redis")]
 pub(crate) fn names_a_server(url: &str) -> bool {
-    let is_server =
-        |scheme: &str| url::scheme::Scheme::parse(&scheme.to_ascii_lowercase()).is_some();
+    let is_server = |scheme: &str| url::scheme::Scheme::parse(scheme).is_some();
     url::read(url)
         .is_ok_and(|url| url::scheme::split(&url).is_some_and(|(scheme, _)| is_server(scheme)))
 }

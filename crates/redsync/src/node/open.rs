@@ -21,32 +21,22 @@ pub(crate) fn open(url: &str, clock: &Arc<dyn Clock>) -> Result<Arc<dyn Node>, I
     let url = &*url::read(url)?;
     let scheme = scheme::split(url).map(|(scheme, _)| scheme.to_ascii_lowercase());
 
-    match scheme.as_deref() {
-        Some("memory") => memory(url, clock),
-        Some("sqlite") => sqlite(url),
-        Some(scheme) if Scheme::parse(scheme).is_some() => redis(url),
+    let reason = match scheme.as_deref() {
+        Some("memory") => return memory(url, clock),
+        Some("sqlite") => return sqlite(url),
+        Some(scheme) if Scheme::parse(scheme).is_some() => return redis(url),
         // Celery has one such URL for each sentinel, and the primary's name elsewhere.
-        Some("sentinel") => Err(InvalidUrl::new(
-            url,
-            Message::new("sentinel:// names no primary").with_fix(AS_SENTINELS),
-        )),
-        Some(other) => Err(InvalidUrl::new(
-            url,
-            Message::new(format!("{other}:// is not a supported scheme")).with_fix(KINDS),
-        )),
-        None if url.contains("://") => Err(InvalidUrl::new(
-            url,
-            Message::new("its scheme is not supported").with_fix(KINDS),
-        )),
-        None if url.starts_with("redis-cli ") || url.starts_with('-') => Err(InvalidUrl::new(
-            url,
-            Message::new("it looks like options for redis-cli").with_fix(AS_URL),
-        )),
-        None => Err(InvalidUrl::new(
-            url,
-            Message::new("it has no scheme").with_fix(KINDS),
-        )),
-    }
+        Some("sentinel") => Message::new("sentinel:// names no primary").with_fix(AS_SENTINELS),
+        Some(other) => {
+            Message::new(format!("{other}:// is not a supported scheme")).with_fix(KINDS)
+        }
+        None if url.contains("://") => Message::new("its scheme is not supported").with_fix(KINDS),
+        None if url.starts_with("redis-cli ") || url.starts_with('-') => {
+            Message::new("it looks like options for redis-cli").with_fix(AS_URL)
+        }
+        None => Message::new("it has no scheme").with_fix(KINDS),
+    };
+    Err(InvalidUrl::new(url, reason))
 }
 
 const KINDS: &str = "use redis://HOST, rediss://HOST, valkey://HOST, redis+unix:///PATH, redis+sentinel://HOST,…/NAME, \
@@ -129,67 +119,42 @@ mod tests {
 
     #[test]
     fn an_error_for_an_unusable_url_says_what_to_write() {
-        assert!(
-            refused("db.example:6379").contains("it has no scheme; use redis://HOST"),
-            "{}",
-            refused("x")
-        );
-        assert!(refused("").contains("it has no scheme"));
-        assert!(refused("http://db.example").contains("http:// is not a supported scheme"));
-        assert!(refused("memory://x").contains("without slashes"));
-        assert!(
-            refused("-h h -a p").contains("redis-cli; write a URL: redis://:PASSWORD@HOST:PORT")
-        );
-        assert!(
-            refused("redis://a,b").contains("write a scheme before each"),
-            "{}",
-            refused("redis://a,b")
-        );
-        assert!(refused("redis://:p/ss@h").contains("percent-encode"));
-        assert!(refused("redis://:p?ss@h").contains("percent-encode"));
-        assert!(refused("redis://::1:7801").contains("in brackets: redis://[::1]:7801"));
-        assert!(refused("valkey://ann:p@fe80::1").contains("in brackets: valkey://[fe80::1]"));
-        assert!(refused("redis://h:1,password=p").contains("redis://:PASSWORD@HOST:PORT"));
-        assert!(
-            refused("redis://").contains("names no host"),
-            "{}",
-            refused("redis://")
-        );
-        assert!(
-            refused("redis://h:99999").contains("port"),
-            "{}",
-            refused("redis://h:99999")
-        );
-        assert!(
-            refused("redis://h/first").contains("database number"),
-            "{}",
-            refused("redis://h/first")
-        );
-        assert!(
-            refused("redis://h/?colour=red").contains(
-                "\"colour\" is not one of its parameters; redsync takes db, user, password"
+        for (url, said) in [
+            ("db.example:6379", "it has no scheme; use redis://HOST"),
+            ("", "it has no scheme"),
+            ("http://db.example", "http:// is not a supported scheme"),
+            ("memory://x", "without slashes"),
+            (
+                "-h h -a p",
+                "redis-cli; write a URL: redis://:PASSWORD@HOST:PORT",
             ),
-            "{}",
-            refused("redis://h/?c=d")
-        );
-        assert!(
-            refused("redis://h/?failover=5").contains("on, off"),
-            "{}",
-            refused("redis://h/?failover=5")
-        );
-        assert!(
-            refused("redis://h/?replicas=0").contains("1 or more"),
-            "{}",
-            refused("redis://h/?replicas=0")
-        );
-        assert!(refused("redis+sentinel://a,b").contains("names no primary"));
-        assert!(refused("redis+cluster://a,b/1").contains("only in database 0"));
-        assert!(refused("redis+cluster://").contains("names no host"));
-        assert!(refused("redis+sentinel://a,b:x/main").contains("port"));
-        assert!(refused("redis+sentinel://a/main/first").contains("database number"));
-        assert!(refused("redis+sentinel://a/main?sentinel_x=1").contains("sentinel_user"));
-        #[cfg(feature = "tls")]
-        assert!(refused("rediss://h/?ca=/no/such/file").contains("/no/such/file"));
+            ("redis://a,b", "write a scheme before each"),
+            ("redis://:p/ss@h", "percent-encode"),
+            ("redis://:p?ss@h", "percent-encode"),
+            ("redis://::1:7801", "in brackets: redis://[::1]:7801"),
+            ("valkey://ann:p@fe80::1", "in brackets: valkey://[fe80::1]"),
+            ("redis://h:1,password=p", "redis://:PASSWORD@HOST:PORT"),
+            ("redis://", "names no host"),
+            ("redis://h:99999", "port"),
+            ("redis://h/first", "database number"),
+            (
+                "redis://h/?colour=red",
+                "\"colour\" is not one of its parameters; redsync takes db, user, password",
+            ),
+            ("redis://h/?failover=5", "on, off"),
+            ("redis://h/?replicas=0", "1 or more"),
+            ("redis+sentinel://a,b", "names no primary"),
+            ("redis+cluster://a,b/1", "only in database 0"),
+            ("redis+cluster://", "names no host"),
+            ("redis+sentinel://a,b:x/main", "port"),
+            ("redis+sentinel://a/main/first", "database number"),
+            ("redis+sentinel://a/main?sentinel_x=1", "sentinel_user"),
+            #[cfg(feature = "tls")]
+            ("rediss://h/?ca=/no/such/file", "/no/such/file"),
+        ] {
+            let message = refused(url);
+            assert!(message.contains(said), "{url}: {message}");
+        }
     }
 
     #[test]

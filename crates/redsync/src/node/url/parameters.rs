@@ -154,10 +154,7 @@ impl Parameters {
             (other, _) if *other == source => {
                 Err(Message::new(format!("it gives {source} two values")).with_fix("remove one"))
             }
-            (other, _) => Err(
-                Message::new(format!("{other} and {source} contradict each other"))
-                    .with_fix("remove one"),
-            ),
+            (other, _) => Err(contradiction(other, source)),
         }
     }
 
@@ -176,6 +173,11 @@ impl Parameters {
             .iter()
             .find_map(|setting| Some(self.0.get(setting)?.0))
     }
+}
+
+/// Says that two parts of a URL cannot both hold.
+pub(super) fn contradiction(one: &str, other: &str) -> Message {
+    Message::new(format!("{one} and {other} contradict each other")).with_fix("remove one")
 }
 
 /// Lists redsync's own parameters, without those that only other clients' URLs have.

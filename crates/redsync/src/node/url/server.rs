@@ -11,7 +11,8 @@ use percent_encoding::percent_decode_str;
 use super::connection_string::AS_URL;
 use super::host::{is_host, is_host_name};
 use super::parameters::{
-    AS_CLUSTER, AS_SENTINELS, Meaning, Parameters, SWITCH, Setting, known_parameters, switch,
+    AS_CLUSTER, AS_SENTINELS, Meaning, Parameters, SWITCH, Setting, contradiction,
+    known_parameters, switch,
 };
 use super::scheme::{self, Kind, Scheme};
 use super::secret::{HIDDEN, has_password};
@@ -314,22 +315,19 @@ impl<'a> ServerUrl<'a> {
             Kind::Server | Kind::Cluster => {}
         }
 
+        let cause = "what follows the host is not a database number";
         match path.parse::<u32>() {
             _ if path.is_empty() => Ok(()),
             Ok(_) => self.settings.set(Setting::Database, "its path", path),
-            Err(_) if self.hosts_may_be != HostsMayBe::OnlyHosts => Err(
-                "what follows the host is not a database number (percent-encode a password)".into(),
-            ),
-            Err(_) if path.ends_with(".sock") => Err(Message::new(
-                "what follows the host is not a database number",
-            )
-            .with_fix(format!("for a socket, write {AS_SOCKET}"))),
-            Err(_) => Err(
-                Message::new("what follows the host is not a database number").with_fix(
-                    "write only a number there; in place of a namespace, use --prefix \
-                     (Builder::prefix)",
-                ),
-            ),
+            Err(_) if self.hosts_may_be != HostsMayBe::OnlyHosts => {
+                Err(format!("{cause} (percent-encode a password)").into())
+            }
+            Err(_) if path.ends_with(".sock") => {
+                Err(Message::new(cause).with_fix(format!("for a socket, write {AS_SOCKET}")))
+            }
+            Err(_) => Err(Message::new(cause).with_fix(
+                "write only a number there; in place of a namespace, use --prefix (Builder::prefix)",
+            )),
         }
     }
 
@@ -426,10 +424,7 @@ impl<'a> ServerUrl<'a> {
             [SentinelPassword, SentinelPasswordFile],
         ] {
             if let [Some(password), Some(file)] = pair.map(|setting| settings.source(&[setting])) {
-                return Err(
-                    Message::new(format!("{password} and {file} contradict each other"))
-                        .with_fix("remove one"),
-                );
+                return Err(contradiction(password, file));
             }
         }
 
