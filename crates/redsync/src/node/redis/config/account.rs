@@ -120,7 +120,6 @@ impl Account {
 
         let mut redacted = String::new();
         let mut rest = text;
-        let mut is_changed = false;
         while let Some(letter) = rest.chars().next() {
             let quoted = self
                 .secrets
@@ -132,7 +131,6 @@ impl Account {
                 Some(length @ 1..) => {
                     redacted.push_str(REDACTED);
                     rest = &rest[length..];
-                    is_changed = true;
                 }
                 _ => {
                     redacted.push(letter);
@@ -140,12 +138,7 @@ impl Account {
                 }
             }
         }
-
-        if is_changed {
-            Cow::Owned(redacted)
-        } else {
-            Cow::Borrowed(text)
-        }
+        Cow::Owned(redacted)
     }
 }
 

@@ -86,9 +86,11 @@ fn provider() -> Arc<CryptoProvider> {
 
 fn system_authorities() -> Result<Vec<CertificateDer<'static>>, Message> {
     let found = rustls_native_certs::load_native_certs();
-    if found.certs.is_empty()
-        && let Some(variables) = authority_variables()
-    {
+    if !found.certs.is_empty() {
+        return Ok(found.certs);
+    }
+
+    if let Some(variables) = authority_variables() {
         let mut message = Message::new(format!("there is no certificate authority in {variables}"));
         if let Some(error) = found.errors.first() {
             message = message.followed_by(format!(": {error}"));
@@ -98,16 +100,14 @@ fn system_authorities() -> Result<Vec<CertificateDer<'static>>, Message> {
         )));
     }
 
-    match found.errors.first() {
-        Some(error) if found.certs.is_empty() => {
-            Err(format!("the system's certificate authorities cannot be read: {error}").into())
+    Err(match found.errors.first() {
+        Some(error) => {
+            format!("the system's certificate authorities cannot be read: {error}").into()
         }
-        None if found.certs.is_empty() => {
-            Err(Message::new("this system has no certificate authorities")
-                .with_fix("name one: ca=FILE"))
+        None => {
+            Message::new("this system has no certificate authorities").with_fix("name one: ca=FILE")
         }
-        _ => Ok(found.certs),
-    }
+    })
 }
 
 /// Names the environment variables that replace the system's authorities, if any is set.

@@ -26,19 +26,6 @@ pub(crate) fn connect_fault(
     socket_fault(&broken.cause, first, has_tls, account)
 }
 
-/// Returns the fault for a failure to open the socket or to negotiate TLS.
-pub(crate) fn socket_fault(
-    error: &io::Error,
-    first: &[u8],
-    has_tls: bool,
-    account: &Account,
-) -> NodeFault {
-    if let Some(what) = describe_foreign_peer(first, has_tls, account) {
-        return cannot_connect(what);
-    }
-    io_fault("cannot connect", error, first, account)
-}
-
 /// Returns true if the peer has closed the connection.
 pub(crate) fn is_closed(broken: &RequestError) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
@@ -59,17 +46,26 @@ fn cannot_connect(reason: Message) -> NodeFault {
 const SPEAKS_TLS: &str = "the server speaks TLS: write rediss:// in place of redis:// \
                           (keep any +sentinel or +cluster)";
 
-#[cfg_attr(not(feature = "tls"), expect(unused_variables))]
-fn io_fault(what: &str, error: &io::Error, first: &[u8], account: &Account) -> NodeFault {
+/// Returns the fault for a failure to open the socket or to negotiate TLS.
+pub(crate) fn socket_fault(
+    error: &io::Error,
+    first: &[u8],
+    has_tls: bool,
+    account: &Account,
+) -> NodeFault {
+    if let Some(what) = describe_foreign_peer(first, has_tls, account) {
+        return cannot_connect(what);
+    }
+
     let cause = tidy_io_message(&error.to_string());
-    let cause = account.redact(&cause);
+    let fault = NodeFault::unreachable(format!("cannot connect: {}", account.redact(&cause)));
 
     #[cfg(feature = "tls")]
     if let Some(failure) = crate::node::redis::config::tls::Failure::from_io_error(error, first) {
         use crate::node::redis::config::tls::{Failure, SUPPORTED, unknown_issuer_fix};
         let (hint, remedy) = match failure {
             Failure::UnknownIssuer => {
-                return NodeFault::unreachable(format!("{what}: {cause}"))
+                return fault
                     .with_fix(unknown_issuer_fix())
                     .with_remedy(Remedy::Node);
             }
@@ -82,7 +78,7 @@ fn io_fault(what: &str, error: &io::Error, first: &[u8], account: &Account) -> N
             Failure::NothingInCommon => {
                 let cause =
                     "the server has no key or cipher that redsync supports (HandshakeFailure)";
-                return NodeFault::unreachable(format!("{what}: {cause}"))
+                return NodeFault::unreachable(format!("cannot connect: {cause}"))
                     .with_fix(format!("{SUPPORTED}, and the default ciphers"));
             }
             Failure::NoTls => (
@@ -91,12 +87,13 @@ fn io_fault(what: &str, error: &io::Error, first: &[u8], account: &Account) -> N
                 Remedy::Node,
             ),
         };
-        return NodeFault::unreachable(format!("{what}: {cause}"))
-            .with_fix(hint)
-            .with_remedy(remedy);
+        return fault.with_fix(hint).with_remedy(remedy);
     }
 
-    let fault = NodeFault::unreachable(format!("{what}: {cause}"));
+    with_os_error(fault, error)
+}
+
+fn with_os_error(fault: NodeFault, error: &io::Error) -> NodeFault {
     match error.raw_os_error() {
         // The operating system's message contains nothing from the server.
         Some(number) => fault.with_source(io::Error::from_raw_os_error(number)),
@@ -119,10 +116,7 @@ pub(crate) fn disconnect_fault(
     };
 
     let fault = fault.with_reply_too_large(broken.is_reply_too_large());
-    match cause.raw_os_error() {
-        Some(number) => fault.with_source(io::Error::from_raw_os_error(number)),
-        None => fault,
-    }
+    with_os_error(fault, cause)
 }
 
 /// Drops the `(os error N)` suffix, and lowers the first letter unless it starts an acronym.
@@ -191,7 +185,7 @@ pub(crate) fn scripts_denied(reply: &Value, account: &Account) -> Option<NodeFau
 /// common code for that.
 fn says_unsupported(error: &str) -> bool {
     const WORDS: [&str; 9] = [
-        NO_ENGINE,
+        "scripting engine",
         "unknown",
         "unsupported",
         "not support",
@@ -213,8 +207,6 @@ pub(crate) fn lacks_lua(error: &ErrorReply) -> bool {
             .details()
             .starts_with("Could not find scripting engine")
 }
-
-const NO_ENGINE: &str = "scripting engine";
 
 /// Returns true if the server has refused the user or the password. Servers before Redis 6 and
 /// proxies have no code for that.
@@ -309,15 +301,10 @@ fn describe_foreign_peer(first: &[u8], has_tls: bool, account: &Account) -> Opti
 /// Turns an error reply into a fault that says what to do.
 pub(crate) fn refused(code: &str, detail: &str, account: &Account) -> NodeFault {
     // Before Redis 7.0, the error of a command in a script is a part of the script's error.
-    let code = if code == "ERR" && detail.contains(": WRONGTYPE ") {
-        "WRONGTYPE"
-    } else {
-        code
-    };
-    let code = if code == "ERR" && detail.starts_with("NOSCRIPT ") {
-        "NOSCRIPT"
-    } else {
-        code
+    let code = match code {
+        "ERR" if detail.contains(": WRONGTYPE ") => "WRONGTYPE",
+        "ERR" if detail.starts_with("NOSCRIPT ") => "NOSCRIPT",
+        code => code,
     };
 
     // Some errors quote the whole command, and with it the token or the password.
