@@ -14,7 +14,7 @@ use super::client::Command;
 use super::keys;
 use super::retries::next_pause;
 use super::scripts::ECHO;
-use super::slots::slot_of;
+use super::slots::lock_slot;
 use crate::node::{ClientId, Grant, Listener, NodeFault};
 use crate::protocol::{Fence, LockName, Round, Token};
 use crate::sync::Mutex;
@@ -62,7 +62,7 @@ impl Pushes {
     /// Does the same for the locks in these `slots` of a cluster.
     pub(crate) fn interrupted_in(&self, slots: &HashSet<u16>) {
         for listener in self.listeners() {
-            listener.interrupted_for(&|name| slots.contains(&slot_of(name.as_str().as_bytes())));
+            listener.interrupted_for(&|name| slots.contains(&lock_slot(name)));
         }
     }
 

@@ -8,6 +8,7 @@ use std::cell::RefCell;
 use std::sync::LazyLock;
 
 use crate::node::redis::wire::{Command, Value};
+use crate::protocol::LockName;
 
 /// The number of slots.
 pub(crate) const SLOTS: u16 = 16_384;
@@ -32,6 +33,11 @@ pub(crate) fn slot_of(key: &[u8]) -> u16 {
         }
         slot
     })
+}
+
+/// Returns the slot of the lock `name`.
+pub(crate) fn lock_slot(name: &LockName) -> u16 {
+    slot_of(name.as_str().as_bytes())
 }
 
 /// Returns the part of a key that determines its slot.

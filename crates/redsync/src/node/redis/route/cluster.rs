@@ -22,8 +22,7 @@ use tokio::time::{sleep, timeout};
 use self::slot_records::SlotRecords;
 use crate::clock::node::{NodeClock, TimerInstant};
 use crate::node::overdue::Overdue;
-use crate::node::redis::config::account::Account;
-use crate::node::redis::config::address::{Address, Failover, Members, Target};
+use crate::node::redis::config::address::{Address, Members, Target};
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::connection::memory::predecessor::Predecessors;
@@ -34,7 +33,8 @@ use crate::node::redis::dialect::client::{Command, Effect, Reply};
 use crate::node::redis::dialect::faults::{is_cluster_disabled, is_command_refusal};
 use crate::node::redis::dialect::pushes::Pushes;
 use crate::node::redis::dialect::slots::{
-    HostAndPort, Redirected, SLOTS, SlotMap, has_moved, redirection, slot_of, slots_command,
+    HostAndPort, Redirected, SLOTS, SlotMap, has_moved, lock_slot, redirection, slot_of,
+    slots_command,
 };
 use crate::node::redis::wire::Value;
 use crate::node::{Answer, Applied, CONNECT_TIMEOUT, NodeFault, identities};
@@ -148,18 +148,6 @@ impl Cluster {
 
     pub(crate) fn membership(&self) -> &Membership {
         &self.membership
-    }
-
-    pub(crate) fn account(&self) -> &Account {
-        &self.membership.url.account
-    }
-
-    pub(crate) fn needs_replicas(&self) -> bool {
-        self.membership.url.replicas > 0
-    }
-
-    pub(crate) fn failover(&self) -> Failover {
-        self.membership.url.failover
     }
 
     /// Sends `command` to the primary that keeps its key. Follows redirections, including those for
@@ -415,15 +403,12 @@ impl Cluster {
         &self,
         name: &LockName,
     ) -> Result<Arc<ReconnectingConnection>, NodeFault> {
-        Ok(self
-            .server(Some(slot_of(name.as_str().as_bytes())))
-            .await?
-            .1)
+        Ok(self.server(Some(lock_slot(name))).await?.1)
     }
 
     /// Does what [`lock_server`](Self::lock_server) does, but uses only the cached slot map.
     pub(crate) fn known_lock_server(&self, name: &LockName) -> Option<Arc<ReconnectingConnection>> {
-        let slot = slot_of(name.as_str().as_bytes());
+        let slot = lock_slot(name);
         let topology = self.topology.lock();
         topology.servers.get(topology.owner(slot)?).cloned()
     }
@@ -548,28 +533,20 @@ impl Cluster {
 
     /// Returns how to reach a member.
     pub(crate) fn member_address(&self, address: &HostAndPort) -> Address {
-        let Members {
-            login,
-            account,
-            failover,
-            replicas,
-            label,
-            ..
-        } = &self.membership.url;
+        let url = &self.membership.url;
         // A host that no certificate can name fails when the client connects to it.
         let endpoint = self.membership.endpoint(address).unwrap_or(Endpoint::Tcp {
             host: String::new(),
             port: 0,
         });
-        let label = format!("{label} ({}:{})", address.0, address.1);
 
         Address {
             target: Target::Member(endpoint),
-            login: login.clone(),
-            account: account.clone(),
-            label,
-            failover: *failover,
-            replicas: *replicas,
+            login: url.login.clone(),
+            account: url.account.clone(),
+            label: format!("{} ({}:{})", url.label, address.0, address.1),
+            failover: url.failover,
+            replicas: url.replicas,
         }
     }
 

@@ -26,7 +26,7 @@ impl Route {
     pub(crate) fn failover(&self) -> Failover {
         match &self.server {
             Server::Single(server) => server.address().failover,
-            Server::Cluster(cluster) => cluster.failover(),
+            Server::Cluster(cluster) => cluster.membership().url.failover,
             Server::Client { .. } => Failover::Never,
         }
     }

@@ -37,7 +37,7 @@ use crate::node::redis::connection::reconnecting::{
 };
 use crate::node::redis::dialect::client::Client;
 use crate::node::redis::dialect::pushes::{Channels, Pushes};
-use crate::node::redis::dialect::slots::slot_of;
+use crate::node::redis::dialect::slots::lock_slot;
 use crate::node::redis::wire::Command;
 use crate::node::{CONNECT_TIMEOUT, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::LockName;
@@ -101,10 +101,11 @@ impl Route {
             }
         };
 
-        Ok(Self {
-            restart_guard: address::restart_guard(url),
-            ..Self::from_server(server, pushes)
-        })
+        Ok(Self::from_server(
+            server,
+            pushes,
+            address::restart_guard(url),
+        ))
     }
 
     pub(crate) fn with_client(client: impl Client) -> Self {
@@ -118,15 +119,15 @@ impl Route {
             shares_database: ProbedCapability::untested_if(true),
             number: rand::random(),
         };
-        Self::from_server(server, Arc::default())
+        Self::from_server(server, Arc::default(), None)
     }
 
-    fn from_server(server: Server, pushes: Arc<Pushes>) -> Self {
+    fn from_server(server: Server, pushes: Arc<Pushes>, restart_guard: Option<bool>) -> Self {
         Self {
             server,
             pushes,
             permitted: Mutex::default(),
-            restart_guard: None,
+            restart_guard,
         }
     }
 
@@ -138,7 +139,7 @@ impl Route {
                 server.connect().await?;
             }
             Server::Cluster(cluster) => {
-                let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
+                let slot = name.map(lock_slot);
                 let (address, server) = cluster.server(slot).await?;
                 cluster
                     .unless_replaced(slot, &address, pin!(server.connect()))
@@ -164,7 +165,7 @@ impl Route {
         match &self.server {
             Server::Single(server) => is_open(server) && !server.must_wait_for_sentinels(),
             Server::Cluster(cluster) => {
-                let slot = name.map(|name| slot_of(name.as_str().as_bytes()));
+                let slot = name.map(lock_slot);
                 cluster
                     .known_server(slot)
                     .is_some_and(|(_, server)| is_open(&server))
@@ -308,7 +309,7 @@ impl Route {
         static UNKNOWN: LazyLock<Account> = LazyLock::new(Account::unknown);
         match &self.server {
             Server::Single(server) => server.account(),
-            Server::Cluster(cluster) => cluster.account(),
+            Server::Cluster(cluster) => &cluster.membership().url.account,
             Server::Client { .. } => &UNKNOWN,
         }
     }
@@ -323,7 +324,7 @@ impl Route {
     pub(crate) fn needs_replicas(&self) -> bool {
         match &self.server {
             Server::Single(server) => server.address().replicas > 0,
-            Server::Cluster(cluster) => cluster.needs_replicas(),
+            Server::Cluster(cluster) => cluster.membership().url.replicas > 0,
             Server::Client { .. } => false,
         }
     }

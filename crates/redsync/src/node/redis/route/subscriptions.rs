@@ -10,7 +10,7 @@ use crate::node::redis::connection::capabilities::Probe;
 use crate::node::redis::dialect::client::{Messages, Reply};
 use crate::node::redis::dialect::keys;
 use crate::node::redis::dialect::pushes::echo_command;
-use crate::node::redis::dialect::slots::slot_of;
+use crate::node::redis::dialect::slots::lock_slot;
 use crate::node::{ClientId, NodeFault};
 use crate::protocol::LockName;
 use crate::runtime::cold::Cold;
@@ -29,7 +29,7 @@ impl Route {
                 Server::Single(server) => {
                     let is_cluster = server.connection().await?.capabilities.is_cluster;
                     let (kind, verb, channel) = if is_cluster {
-                        let slot = slot_of(name.as_str().as_bytes());
+                        let slot = lock_slot(name);
                         ('S', "SSUBSCRIBE", keys::channel_in_slot(client, slot))
                     } else {
                         ('P', "SUBSCRIBE", keys::channel(client))
@@ -37,7 +37,7 @@ impl Route {
                     (server.subscribe(name, verb, &channel).await?, kind, channel)
                 }
                 Server::Cluster(cluster) => {
-                    let slot = slot_of(name.as_str().as_bytes());
+                    let slot = lock_slot(name);
                     let (address, server) = cluster.server(Some(slot)).await?;
                     server.watch_slot(slot);
                     let channel = keys::channel_in_slot(client, slot);

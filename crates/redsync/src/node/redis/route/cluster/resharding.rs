@@ -22,7 +22,7 @@ use crate::node::redis::connection::memory::slot_owner::{
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::primary::discovery::query_one;
 use crate::node::redis::dialect::info::field;
-use crate::node::redis::dialect::slots::{HostAndPort, SlotMap, slot_of, usual_home_slots};
+use crate::node::redis::dialect::slots::{HostAndPort, SlotMap, lock_slot, usual_home_slots};
 use crate::node::redis::wire::{Command, Value};
 use crate::protocol::resharding::Primary;
 use crate::protocol::young_marker::{Departure, Role};
@@ -34,7 +34,7 @@ impl Cluster {
     /// `name` all along. Sends no request.
     pub(crate) fn has_same_primary(&self, name: &LockName, connection: &Connection) -> bool {
         let named = connection.epoch.as_ref().and_then(PrimaryEpoch::primary);
-        let sighting = self.sighting(slot_of(name.as_str().as_bytes()));
+        let sighting = self.sighting(lock_slot(name));
         named
             .zip(sighting)
             .is_some_and(|((primary, _), sighting)| sighting.slot.is_kept_by(&primary))
@@ -51,7 +51,7 @@ impl Cluster {
         sent: Instant,
         probe_timeout: Duration,
     ) -> Option<()> {
-        let slot = slot_of(name.as_str().as_bytes());
+        let slot = lock_slot(name);
         let epoch = connection.epoch.as_ref()?;
         let (address, cut_off) = (epoch.endpoint.host_and_port()?, epoch.cut_off);
         let mut owner = parse_owner(info)?;
@@ -122,16 +122,12 @@ impl Cluster {
 
     /// Returns the last primary that served the slot of the lock `name` without a rival.
     pub(crate) fn trusted_primary(&self, name: &LockName) -> Option<Primary<Arc<str>>> {
-        Some(
-            self.sighting(slot_of(name.as_str().as_bytes()))?
-                .slot
-                .trusted,
-        )
+        Some(self.sighting(lock_slot(name))?.slot.trusted)
     }
 
     /// Returns the uptime that counts for the lock `name`, from that of its slot's `owner`.
     pub(crate) fn lock_uptime(&self, name: &LockName, owner: Uptime) -> Uptime {
-        let slot = slot_of(name.as_str().as_bytes());
+        let slot = lock_slot(name);
         self.topology.lock().records.uptime(slot, owner)
     }
 
