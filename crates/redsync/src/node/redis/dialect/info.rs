@@ -110,7 +110,9 @@ impl ServerInfo {
             needs_replicas: field(replication, "min_slaves_good_slaves").is_some(),
             replicas: replica_count(replication),
             grants_when_cut_off: risky_settings::grants_when_cut_off(replication),
-            health_warnings: health_warnings(&answers.join("\n")),
+            health_warnings: risky_settings::risks(&answers.join("\n"))
+                .map(|risk| risk.in_words())
+                .collect(),
             silent_address: None,
         })
     }
@@ -470,14 +472,6 @@ pub(crate) fn is_identity(run_id: &str) -> bool {
 /// Returns true if a replica refuses writes, according to its INFO.
 pub(crate) fn is_read_only(replication: &str) -> bool {
     field(replication, "slave_read_only") == Some("1")
-}
-
-fn health_warnings(info: &str) -> Vec<String> {
-    risky_settings::replica(info)
-        .into_iter()
-        .chain(risky_settings::risks(info))
-        .map(|risk| risk.in_words())
-        .collect()
 }
 
 #[cfg(test)]

@@ -50,11 +50,13 @@ pub(crate) fn replica(info: &str) -> Option<RiskySetting> {
     })
 }
 
-/// Finds what may let a server that grants locks lose one, or grant one twice.
+/// Finds a [`replica`], and what may let a server that grants locks lose one, or grant one twice.
 pub(crate) fn risks(info: &str) -> impl Iterator<Item = RiskySetting> {
     let active_replica = (field(info, "role") == Some("active-replica")).then_some(ACTIVE_REPLICA);
     let garnet = (Product::from_info(info) == Product::Garnet).then_some(GARNET);
-    [active_replica, garnet].into_iter().flatten()
+    [replica(info), active_replica, garnet]
+        .into_iter()
+        .flatten()
 }
 
 /// Returns false if the server shows that it evicts no keys.

@@ -25,10 +25,7 @@ pub(super) fn lock_loss_risks(
     let is_cut_off_serious = is_under_sentinel && risky_settings::grants_when_cut_off(info);
     let cut_off =
         is_cut_off_serious.then(|| risky_settings::cut_off(Some(info::replica_count(info))));
-    let risks = risky_settings::replica(info)
-        .into_iter()
-        .chain(risky_settings::risks(info))
-        .chain(cut_off);
+    let risks = risky_settings::risks(info).chain(cut_off);
 
     // Under Sentinel, the warning replaces the note. A cluster stops such a primary by itself.
     let mut replica_findings = replicas(info, replicas_needed);

@@ -186,7 +186,8 @@ impl Examiner<'_> {
         findings.extend(check_latency(self.round_trip, self.timeout));
         findings.extend(proxy_note);
         findings.extend(self.losses().await?);
-        findings.extend(self.rival_primary(&findings).await);
+        let needed = &self.report.replicas_needed;
+        findings.extend(unbacked_cut_off(route, info, needed, self.cut_off, &findings).await);
         findings.extend(self.slow_failover(node_timeouts.longest(), &findings).await);
         let (restart_risk, advises_restart_guard) = self.restart_risk();
         findings.extend(restart_risk);
@@ -233,16 +234,6 @@ impl Examiner<'_> {
         let needed = route.address().map_or_default(|it| it.replicas);
         findings.extend(check_replicas(&report.info, needed));
         Ok(findings)
-    }
-
-    /// Finds that a former primary may go on for longer than the failover guard assumes.
-    async fn rival_primary(&self, earlier: &[Finding]) -> Option<Finding> {
-        let ServerReport {
-            info,
-            replicas_needed,
-            ..
-        } = &self.report;
-        unbacked_cut_off(self.route, info, replicas_needed, self.cut_off, earlier).await
     }
 
     async fn slow_failover(
@@ -460,22 +451,17 @@ async fn read_report<F: Future<Output = Result<Reply, NodeFault>>>(
 async fn examine_primaries(route: &Route, shards: Vec<Shard>, ledger: Ledger) -> Vec<Finding> {
     let (mut findings, mut of_replicas) = (Vec::new(), Vec::new());
     for (address, server) in shards {
-        let found = match read_report(|command| server.execute(command)).await {
-            Ok(ServerReport {
-                info,
-                replicas_needed,
-                ..
-            }) => {
-                let needed = server.address().replicas;
-                of_replicas.push((address.clone(), check_replicas(&info, needed)));
-                lock_loss_risks(&info, &replicas_needed, route, ledger)
-            }
+        let report = match read_report(|command| server.execute(command)).await {
+            Ok(report) => report,
             // The fault names the server.
             Err(fault) => {
                 findings.push(fault.into());
                 continue;
             }
         };
+        let needed = server.address().replicas;
+        of_replicas.push((address.clone(), check_replicas(&report.info, needed)));
+        let found = lock_loss_risks(&report.info, &report.replicas_needed, route, ledger);
         findings.extend(found.into_iter().map(|finding| Finding {
             message: format!("{address}: {}", finding.message),
             ..finding

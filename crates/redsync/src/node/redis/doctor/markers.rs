@@ -31,9 +31,8 @@ pub(super) fn marker_notes(route: &Route, max_expiry: Expiry) -> Vec<Finding> {
         let uptime = route.known_uptime_of_slot(slot);
         let state = match uptime.map(|uptime| withheld(uptime, max_expiry)) {
             Some(None) => "grants locks".to_owned(),
-            Some(Some(withheld)) if withheld.wait.is_some() => {
-                let wait = in_words(withheld.wait.unwrap_or_default());
-                format!("pauses new locks for another {wait}")
+            Some(Some(withheld)) if let Some(wait) = withheld.wait => {
+                format!("pauses new locks for another {}", in_words(wait))
             }
             _ => "does not show it".to_owned(),
         };

@@ -10,6 +10,7 @@ use super::finding::{Finding, Severity};
 use crate::node::redis::config::address::{SentinelPrimary, Target};
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::connection::primary::discovery::{IfSilent, query_all};
+use crate::node::redis::dialect::slots::field_value;
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Value};
 use crate::protocol::Quorum;
@@ -88,15 +89,8 @@ async fn census(watched: &SentinelPrimary, sentinel: &Endpoint) -> Option<Census
 }
 
 fn is_down(sentinel: &Value) -> bool {
-    let Value::Array(fields) = sentinel else {
-        return false;
-    };
-    fields.chunks(2).any(|field| match field {
-        [Value::Text(name), Value::Text(flags)] if name == b"flags" => flags
-            .split(|byte| *byte == b',')
-            .any(|flag| flag == b"s_down"),
-        _ => false,
-    })
+    let flags = field_value(sentinel, "flags");
+    flags.is_some_and(|it| it.split(|byte| *byte == b',').any(|flag| flag == b"s_down"))
 }
 
 /// Returns the reply of `sentinel` to `command`, if it is an array.
