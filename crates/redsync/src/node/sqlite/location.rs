@@ -6,8 +6,8 @@ use crate::node::url::secret::has_password;
 use crate::node::{InvalidUrl, url};
 use crate::sys;
 
-/// Returns the path that a URL names, and the mode of the store's files if it has one.
-pub(super) fn parse_url(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl> {
+/// Returns the path that a URL names, and the mode of the store's files.
+pub(super) fn parse_url(text: &str) -> Result<(PathBuf, Access), InvalidUrl> {
     let url = &*url::read(text)?;
     let refuse = |reason| Err(InvalidUrl::new(url, reason));
 
@@ -35,7 +35,7 @@ pub(super) fn parse_url(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl
     }
 
     let Some(parameters) = parameters else {
-        return Ok((path.into(), None));
+        return Ok((path.into(), Access::Private));
     };
     let Some(mode) = parameters.strip_prefix("mode=") else {
         return refuse("the only parameter of sqlite:// is mode, as in ?mode=0660");
@@ -51,7 +51,7 @@ pub(super) fn parse_url(text: &str) -> Result<(PathBuf, Option<u32>), InvalidUrl
         }
     };
 
-    Ok((path.into(), Some(mode)))
+    Ok((path.into(), Access::Shared(mode)))
 }
 
 /// Where a store is, and who may use it.

@@ -64,18 +64,11 @@ impl Store {
             // database, and freed.
             self.change(|change| {
                 let fill = "INSERT OR REPLACE INTO redsync_meta VALUES ('room', ?1)";
-                change
-                    .transaction
-                    .execute(fill, [" ".repeat(FILLER_BYTES)])
-                    .map(drop)
+                change.transaction.execute(fill, [" ".repeat(FILLER_BYTES)])
             })?;
             self.checkpoint("PASSIVE")?;
-            self.change(|change| {
-                change
-                    .transaction
-                    .execute("DELETE FROM redsync_meta WHERE key = 'room'", [])
-                    .map(drop)
-            })?;
+            let delete = "DELETE FROM redsync_meta WHERE key = 'room'";
+            self.change(|change| change.transaction.execute(delete, []))?;
         } else if !self.is_on_disk()? {
             self.checkpoint("PASSIVE")?;
         }
