@@ -61,19 +61,8 @@ mod tests {
             ..this
         };
         assert_eq!(gone.is_gone(this), this.namespace.is_some());
-        assert!(
-            !Process {
-                namespace: this.namespace.map(|inode| inode + 1),
-                ..gone
-            }
-            .is_gone(this)
-        );
-        assert!(
-            !Process {
-                namespace: None,
-                ..gone
-            }
-            .is_gone(this)
-        );
+        for namespace in [this.namespace.map(|inode| inode + 1), None] {
+            assert!(!Process { namespace, ..gone }.is_gone(this));
+        }
     }
 }

@@ -73,6 +73,10 @@ impl Peer {
         self.node.enter(&self.client, places).await.unwrap()
     }
 
+    async fn yield_lease(&self, place: &Place) -> Entered {
+        self.node.yield_lease(&self.client, place).await.unwrap()
+    }
+
     async fn release(&self, number: u64, succession: Succession) -> Released {
         self.node
             .release(&name(), &token(number), succession)
@@ -83,10 +87,13 @@ impl Peer {
     async fn inspect(&self) -> Look {
         self.node.inspect(&name()).await.unwrap()
     }
-}
 
-fn directory() -> TempDir {
-    temporary_directory()
+    fn wait_for_empty_queue(&self) {
+        let is_empty = || block_on(self.inspect()).waiting == 0;
+        wait_until("they are out of the queue", DEADLINE, || {
+            std::thread::scope(|scope| scope.spawn(is_empty).join().unwrap())
+        });
+    }
 }
 
 fn name() -> LockName {
@@ -128,6 +135,10 @@ fn file(directory: &TempDir) -> rusqlite::Connection {
     rusqlite::Connection::open(directory.path().join("locks.db")).unwrap()
 }
 
+fn edit(directory: &TempDir, statements: &str) {
+    file(directory).execute_batch(statements).unwrap();
+}
+
 fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .build()
@@ -139,7 +150,7 @@ const DEADLINE: Duration = Duration::from_secs(10);
 
 #[test]
 fn an_old_sqlite_copies_the_log_only_while_no_other_connection_writes() {
-    let directory = directory();
+    let directory = temporary_directory();
     let path = directory.path().canonicalize().unwrap().join("locks.db");
     let ours = file(&directory);
     let theirs = file(&directory);
@@ -160,7 +171,7 @@ fn an_old_sqlite_copies_the_log_only_while_no_other_connection_writes() {
 #[test]
 #[cfg(all(test, unix))]
 fn an_old_sqlite_waits_for_another_copy_of_the_log() {
-    let directory = directory();
+    let directory = temporary_directory();
     let path = directory.path().canonicalize().unwrap().join("locks.db");
     let ours = file(&directory);
     ours.pragma_update(None, "journal_mode", "WAL").unwrap();
@@ -188,7 +199,7 @@ const TIMEOUT: Duration = Duration::from_millis(400);
 #[test]
 fn no_request_of_a_busy_caller_waits_for_both_a_copy_and_a_restart_of_the_log() {
     for extensions in 0..3 {
-        let directory = directory();
+        let directory = temporary_directory();
         let path = directory.path().join("locks.db");
         let node = SqliteNode::with_clock(&path, DrivenClock::new());
         let mut states = Vec::new();
@@ -226,7 +237,7 @@ fn no_request_of_a_busy_caller_waits_for_both_a_copy_and_a_restart_of_the_log() 
 #[tokio::test]
 async fn the_timeout_of_a_query_begins_when_a_new_store_is_open() {
     for is_by_name in [false, true] {
-        let (directory, clock) = (directory(), DrivenClock::new());
+        let (directory, clock) = (temporary_directory(), DrivenClock::new());
         let node = SqliteNode::new(directory.path().join("locks.db"));
         // Stands for the disk: the node's thread waits until the test lets it go on.
         let (go_on, disk) = std::sync::mpsc::channel::<()>();
@@ -256,7 +267,7 @@ async fn the_timeout_of_a_query_begins_when_a_new_store_is_open() {
 
 #[tokio::test]
 async fn a_call_gets_extra_time_only_to_create_a_store() {
-    let directory = directory();
+    let directory = temporary_directory();
     for is_new in [true, false] {
         let node = SqliteNode::new(directory.path().join("locks.db"));
 
@@ -275,7 +286,7 @@ async fn a_call_gets_extra_time_only_to_create_a_store() {
 
 #[tokio::test]
 async fn a_failed_opening_does_not_fail_a_later_request() {
-    let directory = directory();
+    let directory = temporary_directory();
     let missing = directory.path().join("missing");
     let node = SqliteNode::new(missing.join("locks.db"));
     node.connecting(None).unwrap().await.unwrap_err();
@@ -287,7 +298,7 @@ async fn a_failed_opening_does_not_fail_a_later_request() {
 
 #[tokio::test]
 async fn a_store_measures_the_copies_of_its_log() {
-    let directory = directory();
+    let directory = temporary_directory();
     let node = SqliteNode::new(directory.path().join("locks.db"));
 
     for _ in 0..200 {
@@ -303,7 +314,7 @@ async fn a_store_measures_the_copies_of_its_log() {
 
 #[tokio::test]
 async fn a_node_learns_the_timeout_only_from_a_caller_that_gives_up() {
-    let (directory, clock) = (directory(), DrivenClock::new());
+    let (directory, clock) = (temporary_directory(), DrivenClock::new());
     let node = SqliteNode::with_clock(directory.path().join("locks.db"), clock.clone());
     let (go_on, disk) = std::sync::mpsc::channel::<()>();
     node.submit(Box::new(move |_| _ = disk.recv())).unwrap();
@@ -323,7 +334,7 @@ async fn a_node_learns_the_timeout_only_from_a_caller_that_gives_up() {
 #[test]
 fn a_copy_of_the_log_precedes_the_grant_unless_it_is_known_to_end_in_time() {
     for copy_time in [Duration::ZERO, TIMEOUT] {
-        let directory = directory();
+        let directory = temporary_directory();
         let node = SqliteNode::with_clock(directory.path().join("locks.db"), DrivenClock::new());
         let mut files = BTreeSet::new();
         for _ in 0..200 {
@@ -346,7 +357,7 @@ fn a_copy_of_the_log_precedes_the_grant_unless_it_is_known_to_end_in_time() {
 
 #[tokio::test]
 async fn the_first_waiter_is_granted_and_the_others_are_notified_once_in_order() {
-    let directory = directory();
+    let directory = temporary_directory();
     let ours = Peer::new(&directory);
     let theirs = Peer::new(&directory);
 
@@ -385,7 +396,7 @@ async fn the_first_waiter_is_granted_and_the_others_are_notified_once_in_order()
 
 #[tokio::test]
 async fn a_reader_learns_of_its_grant_although_another_has_left_since() {
-    let (directory, clock) = (directory(), DrivenClock::new());
+    let (directory, clock) = (temporary_directory(), DrivenClock::new());
     let peer = || {
         Peer::with_node(SqliteNode::with_clock(
             directory.path().join("locks.db"),
@@ -423,12 +434,10 @@ async fn a_reader_learns_of_its_grant_although_another_has_left_since() {
 
 #[tokio::test]
 async fn a_lease_with_an_invalid_token_keeps_readers_out() {
-    let directory = directory();
+    let directory = temporary_directory();
     let peer = Peer::new(&directory);
     peer.enter(&[place(1, 10, 1)]).await;
-    file(&directory)
-        .execute("UPDATE redsync_leases SET token = ''", [])
-        .unwrap();
+    edit(&directory, "UPDATE redsync_leases SET token = ''");
 
     let entered = peer
         .enter(&[Place::new(
@@ -443,7 +452,7 @@ async fn a_lease_with_an_invalid_token_keeps_readers_out() {
 
 #[tokio::test]
 async fn crashed_readers_leave_the_file_while_others_read() {
-    let (directory, clock) = (directory(), DrivenClock::new());
+    let (directory, clock) = (temporary_directory(), DrivenClock::new());
     let node = SqliteNode::with_clock(directory.path().join("locks.db"), clock.clone());
     for claim in [reader(1, 60), reader(2, 1), reader(3, 1)] {
         node.acquire(&claim).await.unwrap();
@@ -459,23 +468,15 @@ async fn crashed_readers_leave_the_file_while_others_read() {
 
 #[tokio::test]
 async fn a_yielding_token_returns_to_its_ticket() {
-    let directory = directory();
+    let directory = temporary_directory();
     let peer = Peer::new(&directory);
     peer.enter(&[place(5, 50, 1)]).await;
 
-    let alone = peer
-        .node
-        .yield_lease(&peer.client, &place(5, 50, 2))
-        .await
-        .unwrap();
+    let alone = peer.yield_lease(&place(5, 50, 2)).await;
     assert_eq!(alone.places, [Placed::Granted(None)]);
 
     peer.enter(&[place(6, 60, 1), place(4, 40, 1)]).await;
-    let yielded = peer
-        .node
-        .yield_lease(&peer.client, &place(5, 50, 3))
-        .await
-        .unwrap();
+    let yielded = peer.yield_lease(&place(5, 50, 3)).await;
     assert_eq!(yielded.places, [Placed::Queued(1)]);
     assert_eq!(yielded.holder.token(), token(4).as_str());
     wait_until("the first in the queue is notified", DEADLINE, || {
@@ -485,7 +486,7 @@ async fn a_yielding_token_returns_to_its_ticket() {
 
 #[tokio::test]
 async fn a_release_by_a_waiter_only_leaves_the_queue() {
-    let directory = directory();
+    let directory = temporary_directory();
     let peer = Peer::new(&directory);
     peer.enter(&[place(1, 10, 1), place(2, 20, 1), place(3, 30, 1)])
         .await;
@@ -504,7 +505,7 @@ async fn a_release_by_a_waiter_only_leaves_the_queue() {
 
 #[tokio::test]
 async fn each_release_without_a_hand_over_notifies_one_waiter_once() {
-    let directory = directory();
+    let directory = temporary_directory();
     let ours = Peer::new(&directory);
     let theirs = Peer::new(&directory);
     for time in 1..=3 {
@@ -531,7 +532,7 @@ async fn each_release_without_a_hand_over_notifies_one_waiter_once() {
 
 #[tokio::test]
 async fn waiters_without_a_listener_leave_the_queue() {
-    let directory = directory();
+    let directory = temporary_directory();
     let ours = Peer::new(&directory);
     let theirs = Peer::new(&directory);
     ours.enter(&[place(1, 10, 1)]).await;
@@ -546,19 +547,12 @@ async fn waiters_without_a_listener_leave_the_queue() {
 
     drop(pushes);
 
-    wait_until("they are out of the queue", DEADLINE, || {
-        std::thread::scope(|scope| {
-            scope
-                .spawn(|| block_on(ours.inspect()).waiting == 0)
-                .join()
-                .unwrap()
-        })
-    });
+    ours.wait_for_empty_queue();
 }
 
 #[tokio::test]
 async fn a_client_that_asks_is_granted_although_its_listener_is_gone() {
-    let directory = directory();
+    let directory = temporary_directory();
     let Peer {
         node,
         client,
@@ -573,7 +567,7 @@ async fn a_client_that_asks_is_granted_although_its_listener_is_gone() {
 
 #[tokio::test]
 async fn the_waiters_of_a_dropped_node_leave_the_queue() {
-    let directory = directory();
+    let directory = temporary_directory();
     let ours = Peer::new(&directory);
     let theirs = Peer::new(&directory);
     ours.enter(&[place(1, 10, 1)]).await;
@@ -581,29 +575,20 @@ async fn the_waiters_of_a_dropped_node_leave_the_queue() {
 
     drop(theirs.node);
 
-    wait_until("they are out of the queue", DEADLINE, || {
-        std::thread::scope(|scope| {
-            scope
-                .spawn(|| block_on(ours.inspect()).waiting == 0)
-                .join()
-                .unwrap()
-        })
-    });
+    ours.wait_for_empty_queue();
 }
 
 #[tokio::test]
 async fn a_waiter_with_an_expired_queue_entry_is_skipped() {
-    let directory = directory();
+    let directory = temporary_directory();
     let ours = Peer::new(&directory);
     let theirs = Peer::new(&directory);
     ours.enter(&[place(1, 10, 1), place(2, 20, 1)]).await;
     theirs.enter(&[place(3, 30, 1)]).await;
-    file(&directory)
-        .execute(
-            "UPDATE redsync_line SET deadline = deadline - expiry WHERE ticket = 20",
-            [],
-        )
-        .unwrap();
+    edit(
+        &directory,
+        "UPDATE redsync_line SET deadline = deadline - expiry WHERE ticket = 20",
+    );
 
     ours.release(1, Succession::HandOver).await;
 
@@ -615,24 +600,23 @@ async fn a_waiter_with_an_expired_queue_entry_is_skipped() {
 
 #[tokio::test]
 async fn a_file_of_the_former_format_keeps_its_lease_and_its_queue() {
-    let directory = directory();
+    let directory = temporary_directory();
     let former = Peer::new(&directory);
     former
         .enter(&[place(1, 10, 1), place(2, 20, 1), place(3, 30, 1)])
         .await;
     // A part of the schema that the former version does not know.
-    file(&directory)
-        .execute_batch(
-            "BEGIN IMMEDIATE;
-             DROP TABLE redsync_readers;
-             DROP TABLE redsync_fences;
-             ALTER TABLE redsync_leases DROP COLUMN fence;
-             ALTER TABLE redsync_line DROP COLUMN proposal;
-             ALTER TABLE redsync_line DROP COLUMN retention;
-             PRAGMA user_version = 2;
-             COMMIT;",
-        )
-        .unwrap();
+    edit(
+        &directory,
+        "BEGIN IMMEDIATE;
+         DROP TABLE redsync_readers;
+         DROP TABLE redsync_fences;
+         ALTER TABLE redsync_leases DROP COLUMN fence;
+         ALTER TABLE redsync_line DROP COLUMN proposal;
+         ALTER TABLE redsync_line DROP COLUMN retention;
+         PRAGMA user_version = 2;
+         COMMIT;",
+    );
 
     let present = Peer::new(&directory);
     let look = present.inspect().await;
@@ -663,15 +647,13 @@ async fn a_file_of_the_former_format_keeps_its_lease_and_its_queue() {
 
 #[tokio::test]
 async fn a_counter_outlives_the_boot_that_its_leases_end_with() {
-    let directory = directory();
+    let directory = temporary_directory();
     let claim = fenced(place(1, 10, 1)).claim;
     let fence = match Peer::new(&directory).node.acquire(&claim).await.unwrap() {
         Acquired::Granted(fence) => fence.unwrap(),
         taken @ Acquired::Taken(_) => panic!("{taken:?}"),
     };
-    file(&directory)
-        .execute("UPDATE redsync_leases SET boot = 'the former'", [])
-        .unwrap();
+    edit(&directory, "UPDATE redsync_leases SET boot = 'the former'");
 
     let peer = Peer::new(&directory);
     assert_eq!(
@@ -691,15 +673,13 @@ async fn a_counter_outlives_the_boot_that_its_leases_end_with() {
 
 #[tokio::test]
 async fn opening_the_file_removes_expired_rows() {
-    let directory = directory();
+    let directory = temporary_directory();
     Peer::new(&directory)
         .node
         .acquire(&fenced(place(1, 10, 1)).claim)
         .await
         .unwrap();
-    file(&directory)
-        .execute("UPDATE redsync_fences SET kept_until = 1", [])
-        .unwrap();
+    edit(&directory, "UPDATE redsync_fences SET kept_until = 1");
 
     assert_eq!(Peer::new(&directory).inspect().await.fence, None);
 
@@ -711,7 +691,7 @@ async fn opening_the_file_removes_expired_rows() {
 
 #[test]
 fn inspect_returns_only_the_first_waiters_of_a_long_queue() {
-    let directory = directory();
+    let directory = temporary_directory();
     let peer = Peer::new(&directory);
     let places: Vec<Place> = (0..=150).map(|number| place(number, number, 1)).collect();
     block_on(peer.enter(&places));
@@ -734,7 +714,7 @@ proptest! {
         asking in prop::collection::btree_set(0_u64..700, 1..40),
         leaving in prop::collection::btree_set(0_u64..700, 0..40),
     ) {
-        let directory = directory();
+        let directory = temporary_directory();
         let peer = Peer::new(&directory);
         let ticket = |number: u64| 1 + number * 7 % spread;
         let asking: Vec<u64> = asking.into_iter().filter(|number| *number < length).collect();

@@ -261,24 +261,12 @@ mod tests {
 
     #[test]
     fn keys_contain_the_name_of_their_lock() {
-        let plain = LockName::new("orders:42").unwrap();
-        let tagged = LockName::new("{orders}:42").unwrap();
-        assert_eq!(
-            Keys::new(&plain).queue().concat(),
-            "{orders:42}:redsync:line"
-        );
-        assert_eq!(
-            Keys::new(&plain).fence().concat(),
-            "{orders:42}:redsync:fence"
-        );
-        assert_eq!(
-            Keys::new(&plain).readers().concat(),
-            "{orders:42}:redsync:readers"
-        );
-        assert_eq!(
-            Keys::new(&tagged).queue().concat(),
-            "{orders}:42:redsync:tagged:line"
-        );
+        let name = LockName::new("orders:42").unwrap();
+        let plain = Keys::new(&name);
+        assert_eq!(plain.queue().concat(), "{orders:42}:redsync:line");
+        assert_eq!(plain.fence().concat(), "{orders:42}:redsync:fence");
+        assert_eq!(plain.readers().concat(), "{orders:42}:redsync:readers");
+        assert_eq!(queue("{orders}:42"), "{orders}:42:redsync:tagged:line");
     }
 
     #[test]
