@@ -125,6 +125,11 @@ fn one_stray_call_costs_no_run_when_clocks_go_forward() {
     }
 }
 
+fn unknown(seconds: u64) -> JobVote {
+    let wait = Duration::from_secs(seconds);
+    JobVote::Unknown { wait }
+}
+
 fn known(ago: Option<u64>, uptime: u64) -> KnownRun {
     let uptime = Uptime::AtLeast(Duration::from_secs(uptime));
     KnownRun {
@@ -152,20 +157,13 @@ fn a_caller_that_waited_gets_no_turn_for_a_job_that_was_not_due_when_it_came() {
 #[test]
 fn a_node_without_a_run_record_knows_only_what_it_can_remember() {
     let vote = |known, at_most_once| daily().vote(known, Duration::ZERO, at_most_once);
-    assert_eq!(
-        vote(known(None, 15 * HOUR + 30), false),
-        JobVote::Unknown {
-            wait: Duration::from_secs(HOUR)
-        }
-    );
+    assert_eq!(vote(known(None, 15 * HOUR + 30), false), unknown(HOUR));
     assert_eq!(vote(known(None, 16 * HOUR + 30), false), JobVote::Due);
     // A run record from before the restart shows that the node has kept its data.
     assert_eq!(vote(known(Some(25 * HOUR), HOUR), false), JobVote::Due);
     assert_eq!(
         vote(known(Some(25 * HOUR), HOUR), true),
-        JobVote::Unknown {
-            wait: Duration::from_secs(15 * HOUR + 30)
-        }
+        unknown(15 * HOUR + 30)
     );
     assert_eq!(vote(known(Some(HOUR), 2 * HOUR), true), JobVote::Ran);
     assert_eq!(
@@ -184,9 +182,7 @@ fn a_node_that_lost_its_data_before_the_present_period_began_presumes_that_a_job
         };
         daily().vote(known, Duration::ZERO, at_most_once)
     };
-    let unknown = |hours: u64| JobVote::Unknown {
-        wait: Duration::from_secs(hours * HOUR + hours.min(1) * 30),
-    };
+    let unknown = |hours: u64| unknown(hours * HOUR + hours.min(1) * 30);
     assert_eq!(
         [vote(5 * HOUR, false), vote(5 * HOUR, true)],
         [unknown(0), unknown(11)]
@@ -208,9 +204,7 @@ fn a_node_that_lost_its_data_before_the_present_period_began_presumes_that_a_job
 #[test]
 fn one_run_record_is_enough_to_skip_and_a_job_is_due_on_a_majority() {
     let decide = |votes: &[JobVote]| JobVote::decide(votes, Quorum::of(3).unwrap());
-    let unknown = JobVote::Unknown {
-        wait: Duration::ZERO,
-    };
+    let unknown = unknown(0);
     assert_eq!(
         decide(&[JobVote::Due, JobVote::Due, JobVote::Ran]),
         Some(JobVote::Ran)
@@ -307,9 +301,6 @@ fn the_name_of_a_run_record_tells_its_job() {
 #[test]
 fn a_refusal_lasts_until_a_majority_can_tell() {
     let wait = |votes: &[JobVote]| JobVote::wait_for_majority(votes, Quorum::of(3).unwrap());
-    let unknown = |seconds| JobVote::Unknown {
-        wait: Duration::from_secs(seconds),
-    };
     assert_eq!(
         wait(&[unknown(9), JobVote::Due, unknown(5)]),
         Some(Duration::from_secs(5))

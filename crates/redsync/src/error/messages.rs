@@ -520,10 +520,7 @@ mod tests {
     fn a_message_names_node_and_cause_once_and_the_cause_is_kept_as_a_value() {
         let refused = io::Error::from(io::ErrorKind::ConnectionRefused);
         let fault = NodeFault::unreachable("cannot connect").with_source(refused);
-        let nodes = vec![NodeError::Failed {
-            node: "redis://a".into(),
-            source: fault,
-        }];
+        let nodes = vec![NodeError::failed("redis://a".into(), fault)];
         let error = Error::no_quorum(None, Operation::Connect, 1, nodes);
 
         assert_eq!(
@@ -563,10 +560,7 @@ mod tests {
             ("job-7@web-2 nightly backup", hour, "web-2"),
             ("0123456789abcdef", hour, "token 0123456789abcdef"),
         ] {
-            let error = NodeError::Taken {
-                node: "a".into(),
-                holder: Holder::new(value, time_left),
-            };
+            let error = NodeError::taken("a".into(), Holder::new(value, time_left));
             assert_eq!(
                 error.to_string(),
                 format!("a is held by {shown}"),
@@ -577,12 +571,8 @@ mod tests {
 
     #[test]
     fn a_message_says_each_cause_once() {
-        let restarted = |node: &str, seconds| NodeError::Withheld {
-            node: node.into(),
-            wait: Some(Duration::from_secs(seconds)),
-            silent_address: None,
-            prolonged_by: None,
-            may_be_test: false,
+        let restarted = |node: &str, seconds| {
+            NodeError::withheld(node.into(), Some(Duration::from_secs(seconds)))
         };
         let late = |node: &str| NodeError::timeout(0, node.into(), Duration::from_secs(1));
         let nodes = [
@@ -605,14 +595,7 @@ mod tests {
     fn a_long_wait_for_a_vote_is_given_in_hours_and_minutes() {
         for (seconds, said) in [(8, "8 s"), (57_395, "15 h 56 min")] {
             let wait = Some(Duration::from_secs(seconds));
-            let message = NodeError::Withheld {
-                node: "redis://a".into(),
-                wait,
-                silent_address: None,
-                prolonged_by: None,
-                may_be_test: false,
-            }
-            .to_string();
+            let message = NodeError::withheld("redis://a".into(), wait).to_string();
             assert!(
                 message.ends_with(&format!("it grants no lock for {said}")),
                 "{message}"

@@ -36,6 +36,22 @@ fn acquired(nodes: usize, granted: &[usize], end: u64) -> (Leases, RequestNumber
     (leases, number)
 }
 
+/// A token that node 0 has queued at 1 ms, and the request that set its entry.
+fn in_queue(nodes: usize) -> (Leases, RequestNumber) {
+    let mut leases = over(nodes);
+    let number = enter(&mut leases, 0, 0, 8000);
+    leases.queued(0, number, at(1));
+    (leases, number)
+}
+
+/// A waiter's token to which only node 0 of three has granted the lease, at 1 ms.
+fn in_minority() -> Leases {
+    let mut leases = over(3);
+    let number = enter(&mut leases, 0, 0, 8000);
+    grant(&mut leases, 0, number, None, at(1));
+    leases
+}
+
 /// Asks all nodes to extend, whatever is known of them.
 fn extend(leases: &mut Leases, sent: u64, trusted: u64, may_retake: bool) -> RequestNumber {
     let number = leases.next_request(term(trusted), at(sent));
@@ -73,6 +89,11 @@ fn grant(
     leases
         .granted(node, number, fence, Pause::None, now)
         .unwrap();
+}
+
+/// Passes in a grant that node 0 pushed to the queue entry that request `number` set.
+fn push(leases: &mut Leases, number: RequestNumber, now: u64) -> Push {
+    leases.pushed(0, number, None, Some(Pause::None), at(now))
 }
 
 fn grant_unconfirmed(leases: &mut Leases, node: usize, number: RequestNumber) {
@@ -247,15 +268,10 @@ fn what_is_over_stays_over() {
 
 #[test]
 fn a_grant_that_is_told_counts_from_when_the_queue_entry_was_last_asked_for() {
-    let mut leases = over(1);
-    let first = enter(&mut leases, 0, 0, 8000);
-    leases.queued(0, first, at(1));
+    let (mut leases, _) = in_queue(1);
     let second = enter(&mut leases, 0, 2500, 8000);
     leases.queued(0, second, at(2501));
-    assert_eq!(
-        leases.pushed(0, second, None, Some(Pause::None), at(5000)),
-        Push::Counts
-    );
+    assert_eq!(push(&mut leases, second, 5000), Push::Counts);
     assert_eq!(
         leases.valid_until(),
         Some(at(2500 + 8000)),
@@ -265,27 +281,20 @@ fn a_grant_that_is_told_counts_from_when_the_queue_entry_was_last_asked_for() {
 
 #[test]
 fn a_push_for_a_queue_entry_counts_although_its_renewal_was_never_applied() {
-    let mut leases = over(1);
-    let place = enter(&mut leases, 0, 0, 8000);
-    leases.queued(0, place, at(1));
+    let (mut leases, place) = in_queue(1);
     let renewal = enter(&mut leases, 0, 100, 8000);
     leases.not_applied(0, renewal);
 
-    let push = leases.pushed(0, place, None, Some(Pause::None), at(200));
+    let push = push(&mut leases, place, 200);
 
     assert_eq!((push, leases.valid_until()), (Push::Counts, Some(at(8000))));
 }
 
 #[test]
 fn a_grant_to_a_queue_entry_whose_renewal_is_under_way_counts_from_before_that() {
-    let mut leases = over(1);
-    let first = enter(&mut leases, 0, 0, 8000);
-    leases.queued(0, first, at(1));
+    let (mut leases, first) = in_queue(1);
     let second = enter(&mut leases, 0, 2500, 8000);
-    assert_eq!(
-        leases.pushed(0, first, None, Some(Pause::None), at(2501)),
-        Push::Counts
-    );
+    assert_eq!(push(&mut leases, first, 2501), Push::Counts);
     assert_eq!(leases.valid_until(), Some(at(8000)));
     grant(&mut leases, 0, second, None, at(2502));
     assert_eq!(leases.valid_until(), Some(at(2500 + 8000)));
@@ -295,10 +304,7 @@ fn a_grant_to_a_queue_entry_whose_renewal_is_under_way_counts_from_before_that()
 fn a_grant_that_is_told_before_the_queue_entry_was_confirmed_stands() {
     let mut leases = over(1);
     let number = enter(&mut leases, 0, 0, 8000);
-    assert_eq!(
-        leases.pushed(0, number, None, Some(Pause::None), at(1)),
-        Push::Counts
-    );
+    assert_eq!(push(&mut leases, number, 1), Push::Counts);
     // The node sent this reply before the grant, but it arrives after the push.
     leases.queued(0, number, at(2));
     assert_eq!(leases.valid_until(), Some(at(8000)));
@@ -311,7 +317,7 @@ fn only_a_request_that_is_sent_after_a_grant_can_show_that_its_lease_is_gone() {
     let second = enter(&mut leases, 0, 1, 8000);
 
     // The node applied the second request, then the first, and then granted the lease.
-    leases.pushed(0, first, None, Some(Pause::None), at(2));
+    push(&mut leases, first, 2);
     leases.queued(0, second, at(3));
     assert_eq!(leases.valid_until(), Some(at(8000)));
 
@@ -327,10 +333,7 @@ fn a_grant_to_a_queue_entry_that_was_renewed_since_without_having_the_lease_is_o
     let second = enter(&mut leases, 0, 9000, 8000);
     leases.queued(0, second, at(9001));
     // A delayed push for the first request, whose lease has expired.
-    assert_eq!(
-        leases.pushed(0, first, None, Some(Pause::None), at(9002)),
-        Push::Stale
-    );
+    assert_eq!(push(&mut leases, first, 9002), Push::Stale);
     assert_eq!(leases.valid_until(), None);
 }
 
@@ -338,20 +341,14 @@ fn a_grant_to_a_queue_entry_that_was_renewed_since_without_having_the_lease_is_o
 fn a_grant_from_before_a_yield_is_stale_though_the_yield_is_not_answered_yet() {
     let mut leases = over(3);
     let entered = enter(&mut leases, 0, 0, 8000);
-    assert_eq!(
-        leases.pushed(0, entered, None, Some(Pause::None), at(1)),
-        Push::Counts
-    );
+    assert_eq!(push(&mut leases, entered, 1), Push::Counts);
     assert_eq!(leases.minority(at(2)), [0]);
     let yielded = yields(&mut leases, 0, 2, 8000);
-    assert_eq!(
-        leases.pushed(0, entered, None, Some(Pause::None), at(3)),
-        Push::Stale
-    );
+    assert_eq!(push(&mut leases, entered, 3), Push::Stale);
     assert_eq!(leases.end_on(0), None);
     leases.queued(0, yielded, at(4));
     assert_eq!(
-        leases.pushed(0, yielded, None, Some(Pause::None), at(5)),
+        push(&mut leases, yielded, 5),
         Push::Counts,
         "granted anew, after it"
     );
@@ -360,9 +357,7 @@ fn a_grant_from_before_a_yield_is_stale_though_the_yield_is_not_answered_yet() {
 
 #[test]
 fn a_lease_counts_for_nothing_as_long_as_a_yield_is_unanswered() {
-    let mut leases = over(3);
-    let entered = enter(&mut leases, 0, 0, 8000);
-    grant(&mut leases, 0, entered, None, at(1));
+    let mut leases = in_minority();
     yields(&mut leases, 0, 10, 8000);
     // The yield is lost with its connection, and may still be applied. A new `enter` finds that the
     // lease still exists.
@@ -373,9 +368,7 @@ fn a_lease_counts_for_nothing_as_long_as_a_yield_is_unanswered() {
 
 #[test]
 fn what_was_asked_before_a_yield_was_answered_may_have_been_granted_before_it() {
-    let mut leases = over(3);
-    let entered = enter(&mut leases, 0, 0, 8000);
-    grant(&mut leases, 0, entered, None, at(1));
+    let mut leases = in_minority();
     let yielded = yields(&mut leases, 0, 10, 8000);
     // This request uses another connection. It reaches the node before the yield, but its reply
     // arrives last.
@@ -390,9 +383,7 @@ fn what_was_asked_before_a_yield_was_answered_may_have_been_granted_before_it() 
 
 #[test]
 fn what_is_granted_to_the_yield_itself_counts() {
-    let mut leases = over(3);
-    let entered = enter(&mut leases, 0, 0, 8000);
-    grant(&mut leases, 0, entered, None, at(1));
+    let mut leases = in_minority();
     let yielded = yields(&mut leases, 0, 10, 8000);
     grant(&mut leases, 0, yielded, None, at(11));
     assert_eq!(
@@ -439,9 +430,7 @@ fn minorities_of_different_ages_do_not_make_a_lock_that_was_lost_before_it_was_h
 
 #[test]
 fn a_lease_that_is_being_yielded_is_not_yielded_again() {
-    let mut leases = over(3);
-    let entered = enter(&mut leases, 0, 0, 8000);
-    grant(&mut leases, 0, entered, None, at(1));
+    let mut leases = in_minority();
     let renewed = enter(&mut leases, 0, 10, 8000);
     yields(&mut leases, 0, 20, 8000);
     // An earlier request is answered meanwhile. The node could apply two yields in reverse order,
@@ -453,9 +442,7 @@ fn a_lease_that_is_being_yielded_is_not_yielded_again() {
 
 #[test]
 fn a_queue_entry_that_comes_of_a_yield_is_known_though_the_lease_was_told_of_meanwhile() {
-    let mut leases = over(3);
-    let entered = enter(&mut leases, 0, 0, 8000);
-    grant(&mut leases, 0, entered, None, at(1));
+    let mut leases = in_minority();
     let renewed = enter(&mut leases, 0, 10, 8000);
     let yielded = yields(&mut leases, 0, 20, 8000);
     grant(&mut leases, 0, renewed, None, at(21));

@@ -21,6 +21,11 @@ fn caller(time: u64, limit: Option<u64>) -> Caller {
     }
 }
 
+/// Returns the departure of such a caller, as of its arrival.
+fn departure(monitor: &LoadMonitor, time: u64, limit: Option<u64>) -> Option<Departure> {
+    monitor.departure(&caller(time, limit), ROUND_TRIP, at(time))
+}
+
 /// A monitor that has seen an overload at 10 s, with callers that timed out after 300 ms.
 fn overloaded() -> LoadMonitor {
     let mut monitor = LoadMonitor::default();
@@ -40,10 +45,7 @@ fn callers_that_give_up_are_no_overload_by_themselves() {
     monitor.record_missed_hand_over(at(11_000));
     monitor.record_missed_hand_over(at(11_000));
 
-    assert_eq!(
-        monitor.departure(&caller(11_000, Some(300)), ROUND_TRIP, at(11_000)),
-        None
-    );
+    assert_eq!(departure(&monitor, 11_000, Some(300)), None);
 }
 
 #[test]
@@ -81,9 +83,7 @@ fn an_overload_ends_once_after_a_quiet_second() {
 fn waiters_leave_on_ticks_in_the_second_half_of_their_limit() {
     let monitor = overloaded();
     for time in 10_000..10_500 {
-        let departure = monitor
-            .departure(&caller(time, Some(300)), ROUND_TRIP, at(time))
-            .unwrap();
+        let departure = departure(&monitor, time, Some(300)).unwrap();
 
         assert_eq!(departure.at.as_nanos() % 131_072_000, 0);
         assert!((at(time + 150)..=at(time + 300)).contains(&departure.at));
@@ -116,10 +116,7 @@ fn no_limit_is_too_short_or_too_long_for_the_rule() {
 
 #[test]
 fn a_caller_without_a_limit_stays_in_a_client_that_cancels_nothing() {
-    assert_eq!(
-        overloaded().departure(&caller(10_000, None), ROUND_TRIP, at(10_000)),
-        None
-    );
+    assert_eq!(departure(&overloaded(), 10_000, None), None);
 }
 
 #[test]
@@ -127,10 +124,7 @@ fn a_cancellation_in_the_middle_of_the_queue_makes_nobody_step_out() {
     let mut monitor = overloaded();
     monitor.record_cancellation(millis(20), at(10_000));
 
-    assert_eq!(
-        monitor.departure(&caller(10_000, None), ROUND_TRIP, at(10_000)),
-        None
-    );
+    assert_eq!(departure(&monitor, 10_000, None), None);
 }
 
 #[test]
@@ -176,11 +170,7 @@ fn the_time_for_work_reaches_a_quarter_of_the_patience_at_once_and_then_doubles(
 #[test]
 fn after_a_short_wait_nobody_leaves_early_until_a_hand_over_is_missed() {
     let mut monitor = overloaded();
-    let leaves = |monitor: &LoadMonitor| {
-        monitor
-            .departure(&caller(10_000, Some(300)), ROUND_TRIP, at(10_000))
-            .is_some()
-    };
+    let leaves = |monitor: &LoadMonitor| departure(monitor, 10_000, Some(300)).is_some();
 
     monitor.record_grant(millis(100), at(10_000));
     assert!(leaves(&monitor));

@@ -2,11 +2,6 @@
 
 use super::*;
 
-/// Passes in a grant that `node` pushed to the queue entry that request `number` set.
-fn after_release(leases: &mut Leases, node: usize, number: RequestNumber) -> Push {
-    leases.pushed(node, number, None, Some(Pause::None), at(3))
-}
-
 #[test]
 fn what_stood_again_while_it_was_released_is_released_again() {
     let (mut leases, _) = acquired(1, &[0], 8000);
@@ -96,15 +91,13 @@ fn a_node_is_asked_to_release_by_one_at_a_time() {
 
 #[test]
 fn a_queue_entry_is_released_but_not_extended() {
-    let mut leases = over(3);
-    let number = enter(&mut leases, 0, 0, 8000);
-    leases.queued(0, number, at(1));
+    let (mut leases, number) = in_queue(3);
     assert_eq!(leases.holders(), Vec::<usize>::new());
     assert_eq!(leases.release(false, at(12)), [0]);
     leases.released(0, &Released::Left);
     assert!(!leases.is_open());
     assert_eq!(
-        leases.pushed(0, number, None, Some(Pause::None), at(2)),
+        push(&mut leases, number, 2),
         Push::Unwanted,
         "what was under way meanwhile"
     );
@@ -112,9 +105,7 @@ fn a_queue_entry_is_released_but_not_extended() {
 
 #[test]
 fn a_queue_entry_that_was_told_of_while_it_was_released_is_released_again() {
-    let mut leases = over(3);
-    let entered = enter(&mut leases, 0, 0, 8000);
-    leases.queued(0, entered, at(1));
+    let (mut leases, _) = in_queue(3);
     let renewed = enter(&mut leases, 0, 10, 8000);
     leases.give_back(at(11));
     assert_eq!(leases.release(false, at(12)), [0]);
@@ -126,9 +117,7 @@ fn a_queue_entry_that_was_told_of_while_it_was_released_is_released_again() {
 
 #[test]
 fn a_release_that_overtakes_a_yield_finds_the_lease_and_the_queue_entry_comes_later() {
-    let mut leases = over(3);
-    let entered = enter(&mut leases, 0, 0, 8000);
-    grant(&mut leases, 0, entered, None, at(1));
+    let mut leases = in_minority();
     yields(&mut leases, 0, 10, 8000);
     leases.give_back(at(11));
     assert_eq!(leases.release(false, at(12)), [0]);
@@ -156,15 +145,10 @@ fn a_queue_entry_that_is_being_renewed_may_bring_a_lease_where_an_extension_foun
 
 #[test]
 fn a_grant_that_was_told_of_may_have_come_after_an_extension_found_none() {
-    let mut leases = over(3);
-    let entered = enter(&mut leases, 0, 0, 8000);
-    leases.queued(0, entered, at(1));
+    let (mut leases, entered) = in_queue(3);
     let number = extend(&mut leases, 20, 8000, false);
     // The node applied the extension first, but that reply arrives last.
-    assert_eq!(
-        leases.pushed(0, entered, None, Some(Pause::None), at(21)),
-        Push::Counts
-    );
+    assert_eq!(push(&mut leases, entered, 21), Push::Counts);
     let another = Holder::new("other", TimeLeft::Unknown);
     leases.extended(0, number, &Extended::HeldByAnother(another), at(22));
     assert_eq!(leases.end_on(0), None);
@@ -173,17 +157,15 @@ fn a_grant_that_was_told_of_may_have_come_after_an_extension_found_none() {
 
 #[test]
 fn a_lease_that_is_told_of_while_it_is_given_back_is_gone_with_that() {
-    let mut leases = over(1);
-    let number = enter(&mut leases, 0, 0, 8000);
-    leases.queued(0, number, at(1));
+    let (mut leases, number) = in_queue(1);
     leases.give_back(at(2));
     assert_eq!(
-        after_release(&mut leases, 0, number),
+        push(&mut leases, number, 3),
         Push::Unwanted,
         "no release is in flight yet"
     );
     leases.release(false, at(3));
-    assert_eq!(after_release(&mut leases, 0, number), Push::EndsWithRelease);
+    assert_eq!(push(&mut leases, number, 3), Push::EndsWithRelease);
 
     let mut unheard = leases.clone();
     unheard.release_lost(0);
@@ -194,7 +176,7 @@ fn a_lease_that_is_told_of_while_it_is_given_back_is_gone_with_that() {
     leases.released(0, &Released::Released);
     assert!(!leases.is_open());
     assert_eq!(
-        after_release(&mut leases, 0, number),
+        push(&mut leases, number, 3),
         Push::Unwanted,
         "no release is in flight any more"
     );
@@ -202,20 +184,18 @@ fn a_lease_that_is_told_of_while_it_is_given_back_is_gone_with_that() {
 
 #[test]
 fn a_lease_that_a_request_brings_which_its_release_may_have_overtaken_is_to_be_given_back() {
-    let mut leases = over(1);
-    let number = enter(&mut leases, 0, 0, 8000);
-    leases.queued(0, number, at(1));
+    let (mut leases, number) = in_queue(1);
     let renewal = enter(&mut leases, 0, 2, 8000);
     leases.give_back(at(3));
     leases.release(false, at(3));
     assert_eq!(
-        after_release(&mut leases, 0, number),
+        push(&mut leases, number, 3),
         Push::Unwanted,
         "a place is being asked for"
     );
     leases.queued(0, renewal, at(4));
     assert_eq!(
-        after_release(&mut leases, 0, number),
+        push(&mut leases, number, 3),
         Push::Unwanted,
         "it was when the release was sent"
     );
@@ -224,16 +204,11 @@ fn a_lease_that_a_request_brings_which_its_release_may_have_overtaken_is_to_be_g
 #[test]
 fn what_says_too_late_that_nothing_was_there_does_not_keep_a_lease_from_being_given_back() {
     for may_retake in [false, true] {
-        let mut leases = over(3);
-        let entered = enter(&mut leases, 0, 0, 8000);
-        leases.queued(0, entered, at(1));
+        let (mut leases, entered) = in_queue(3);
         let extending = extend(&mut leases, 2, 8000, may_retake);
         leases.give_back(at(3));
         leases.release(false, at(3));
-        assert_eq!(
-            after_release(&mut leases, 0, entered),
-            Push::EndsWithRelease
-        );
+        assert_eq!(push(&mut leases, entered, 3), Push::EndsWithRelease);
         // The node applied the extension, then handed the lease over. The extension's reply arrives
         // last.
         let another = Holder::new("other", TimeLeft::Unknown);
