@@ -122,18 +122,9 @@ mod tests {
     #[test]
     fn a_semaphore_has_1_to_256_slots() {
         assert_eq!(Slots::new(256).unwrap().number(), 256);
-        assert!(
-            Slots::new(0)
-                .unwrap_err()
-                .to_string()
-                .starts_with("invalid slots: 0 slots")
-        );
-        assert!(
-            Slots::new(257)
-                .unwrap_err()
-                .to_string()
-                .starts_with("invalid slots: 257 is more than 256")
-        );
+        let message = |number| Slots::new(number).unwrap_err().to_string();
+        assert!(message(0).starts_with("invalid slots: 0 slots"));
+        assert!(message(257).starts_with("invalid slots: 257 is more than 256"));
     }
 
     #[test]

@@ -53,10 +53,7 @@ impl Fence {
     pub fn new(number: u64) -> Result<Self, InvalidOption> {
         match number {
             1..=0x1f_ffff_ffff_ffff => Ok(Self(number)),
-            _ => Err(InvalidOption::new(
-                "fence",
-                format!("{number} is not between 1 and 2^53 - 1"),
-            )),
+            _ => Err(out_of_range(number)),
         }
     }
 }
@@ -129,12 +126,12 @@ impl TryFrom<i64> for Fence {
     type Error = InvalidOption;
 
     fn try_from(number: i64) -> Result<Self, InvalidOption> {
-        let refused =
-            || InvalidOption::new("fence", format!("{number} is not between 1 and 2^53 - 1"));
-        u64::try_from(number)
-            .map_err(|_| refused())
-            .and_then(Self::new)
+        Self::new(u64::try_from(number).map_err(|_| out_of_range(number))?)
     }
+}
+
+fn out_of_range(number: impl fmt::Display) -> InvalidOption {
+    InvalidOption::new("fence", format!("{number} is not between 1 and 2^53 - 1"))
 }
 
 impl fmt::Display for Fence {

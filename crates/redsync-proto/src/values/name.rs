@@ -41,10 +41,9 @@ impl LockName {
 
         match name.len() {
             0 => Err(InvalidOption::new("name", "it is empty")),
-            bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
-                "name",
-                format!("it has {bytes} bytes; the maximum is {}", Self::MAX_BYTES),
-            )),
+            bytes if bytes > Self::MAX_BYTES => {
+                Err(InvalidOption::too_long("name", bytes, Self::MAX_BYTES))
+            }
             _ => Ok(Self(name.into())),
         }
     }

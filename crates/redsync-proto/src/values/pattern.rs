@@ -35,10 +35,9 @@ impl Pattern {
                 "pattern",
                 "it is empty; * matches every name",
             )),
-            bytes if bytes > Self::MAX_BYTES => Err(InvalidOption::new(
-                "pattern",
-                format!("it has {bytes} bytes; the maximum is {}", Self::MAX_BYTES),
-            )),
+            bytes if bytes > Self::MAX_BYTES => {
+                Err(InvalidOption::too_long("pattern", bytes, Self::MAX_BYTES))
+            }
             _ => Ok(Self(text)),
         }
     }
@@ -204,18 +203,9 @@ mod tests {
 
     #[test]
     fn a_pattern_is_neither_empty_nor_too_long() {
-        assert!(
-            Pattern::new("")
-                .unwrap_err()
-                .to_string()
-                .contains("* matches every name")
-        );
-        assert!(
-            Pattern::new("p".repeat(2049))
-                .unwrap_err()
-                .to_string()
-                .contains("2049 bytes")
-        );
+        let message = |text: &str| Pattern::new(text).unwrap_err().to_string();
+        assert!(message("").contains("* matches every name"));
+        assert!(message(&"p".repeat(2049)).contains("2049 bytes"));
         assert_eq!(Pattern::everything(), Pattern::new("*").unwrap());
     }
 }

@@ -35,7 +35,7 @@ pub fn parse_or_zero(text: &str) -> Result<Duration, Message> {
     let text: String = text.chars().map(to_halfwidth).collect();
     let mut rest = text.trim_matches(|c| is_blank(c) || is_quote(c));
     if rest.is_empty() {
-        return Err(Message::new("the duration is empty").with_fix(SYNTAX_HINT));
+        return Err(syntax_error("the duration is empty"));
     }
 
     let mut total = Duration::ZERO;
@@ -53,16 +53,12 @@ pub fn parse_or_zero(text: &str) -> Result<Duration, Message> {
         let (unit, after) = after.split_at(unit_end);
 
         if number.is_empty() {
-            return Err(
-                Message::new(format!("{} does not begin with a number", quoted(rest)))
-                    .with_fix(SYNTAX_HINT),
-            );
+            let cause = format!("{} does not begin with a number", quoted(rest));
+            return Err(syntax_error(cause));
         }
         if number.contains(',') {
-            return Err(Message::new(format!(
-                "{number:?} has a comma, which may mean a fraction or thousands"
-            ))
-            .with_fix(SYNTAX_HINT));
+            let cause = format!("{number:?} has a comma, which may mean a fraction or thousands");
+            return Err(syntax_error(cause));
         }
 
         // `M` may mean months, as in systemd.
@@ -87,26 +83,20 @@ pub fn parse_or_zero(text: &str) -> Result<Duration, Message> {
                     )),
                 );
             }
-            _ => {
-                return Err(
-                    Message::new(format!("{} is not a unit", quoted(&unit))).with_fix(SYNTAX_HINT)
-                );
-            }
+            _ => return Err(syntax_error(format!("{} is not a unit", quoted(&unit)))),
         };
         if nanos >= last_unit {
-            return Err(Message::new("the units are not in descending order").with_fix(SYNTAX_HINT));
+            return Err(syntax_error("the units are not in descending order"));
         }
         last_unit = nanos;
 
-        let part = multiply(number, nanos).ok_or_else(|| {
-            Message::new(format!("{number:?} is not a valid number")).with_fix(SYNTAX_HINT)
-        })?;
+        let part = multiply(number, nanos)
+            .ok_or_else(|| syntax_error(format!("{number:?} is not a valid number")))?;
         // The sum has the same limit as a single number: it must fit into 64 bits of nanoseconds.
         let sum = total
             .checked_add(part)
             .filter(|sum| u64::try_from(sum.as_nanos()).is_ok());
-        total =
-            sum.ok_or_else(|| Message::new("the duration is too long").with_fix(SYNTAX_HINT))?;
+        total = sum.ok_or_else(|| syntax_error("the duration is too long"))?;
 
         rest = after.trim_start();
     }
@@ -122,7 +112,9 @@ pub fn to_halfwidth(c: char) -> char {
     }
 }
 
-const SYNTAX_HINT: &str = "write 500ms, 8s, 1.5s, 10m, 1h or 1m30s";
+fn syntax_error(cause: impl Into<String>) -> Message {
+    Message::new(cause).with_fix("write 500ms, 8s, 1.5s, 10m, 1h or 1m30s")
+}
 
 /// Multiplies a decimal number by a unit in nanoseconds. Ignores digits beyond the nanosecond.
 fn multiply(number: &str, nanos: u64) -> Option<Duration> {
