@@ -19,10 +19,7 @@ impl Redsync {
     /// Those of the async method, and [`Error::Runtime`] if the thread does not start.
     pub fn connect<U>(urls: impl IntoUrls<U>) -> Result<Self, Error> {
         let redsync = Self::build(AsyncRedsync::builder().urls(urls))?;
-        let inner = redsync.redsync.clone();
-        redsync
-            .thread
-            .wait_for(async move { inner.connect_nodes().await })?;
+        redsync.call(|inner| async move { inner.connect_nodes().await })?;
         Ok(redsync)
     }
 
@@ -54,9 +51,7 @@ impl Redsync {
     /// Connects to the nodes and checks them; see
     /// [`redsync::Redsync::check_nodes`](crate::Redsync::check_nodes).
     pub fn check_nodes(&self) -> Result<(), Error> {
-        let redsync = self.redsync.clone();
-        self.thread
-            .wait_for(async move { redsync.check_nodes().await })
+        self.call(|redsync| async move { redsync.check_nodes().await })
     }
 }
 

@@ -77,18 +77,14 @@ pub struct Redsync {
 impl Redsync {
     /// Ends the background work; see [`redsync::Redsync::shutdown`](crate::Redsync::shutdown).
     pub fn shutdown(&self) -> bool {
-        let redsync = self.redsync.clone();
-        self.thread
-            .wait_for(async move { Ok(redsync.shutdown().await) })
+        self.call(|redsync| async move { Ok(redsync.shutdown().await) })
             .unwrap_or(false)
     }
 
     /// Waits until the locks of dropped guards and cancelled attempts are released; see
     /// [`redsync::Redsync::drain`](crate::Redsync::drain).
     pub fn drain(&self, within: Duration) -> bool {
-        let redsync = self.redsync.clone();
-        self.thread
-            .wait_for(async move { Ok(redsync.drain(within).await) })
+        self.call(|redsync| async move { Ok(redsync.drain(within).await) })
             .unwrap_or(false)
     }
 }
@@ -98,18 +94,14 @@ impl Redsync {
     /// Reads the state of a lock without taking it; see
     /// [`redsync::Redsync::inspect`](crate::Redsync::inspect).
     pub fn inspect(&self, name: impl AsRef<str>) -> Result<Inspection, Error> {
-        let redsync = self.redsync.clone();
         let name = name.as_ref().to_owned();
-        self.thread
-            .wait_for(async move { redsync.inspect(name).await })
+        self.call(|redsync| async move { redsync.inspect(name).await })
     }
 
     /// Reports nodes that are unfit to hold locks; see
     /// [`redsync::Redsync::health_warnings`](crate::Redsync::health_warnings).
     pub fn health_warnings(&self) -> Result<Vec<HealthWarning>, Error> {
-        let redsync = self.redsync.clone();
-        self.thread
-            .wait_for(async move { redsync.health_warnings().await })
+        self.call(|redsync| async move { redsync.health_warnings().await })
     }
 
     /// Returns true if the votes of restarted nodes are withheld; see
@@ -123,10 +115,8 @@ impl Redsync {
 impl Redsync {
     /// Lists the locks that are held; see [`redsync::Redsync::list`](crate::Redsync::list).
     pub fn list(&self, search: &Search) -> Result<Listing, Error> {
-        let redsync = self.redsync.clone();
         let search = search.clone();
-        self.thread
-            .wait_for(async move { redsync.list(&search).await })
+        self.call(|redsync| async move { redsync.list(&search).await })
     }
 }
 
@@ -139,6 +129,16 @@ impl Redsync {
             thread: Arc::clone(&self.thread),
         }
         .adopt(lease)
+    }
+}
+
+impl Redsync {
+    /// Makes a call of the async client on redsync's thread, and waits for its result.
+    fn call<T: Send + 'static, W: Future<Output = Result<T, Error>> + Send + 'static>(
+        &self,
+        call: impl FnOnce(AsyncRedsync) -> W,
+    ) -> Result<T, Error> {
+        self.thread.wait_for(call(self.redsync.clone()))
     }
 }
 
@@ -593,7 +593,7 @@ impl RuntimeThread {
             .build();
         let runtime = runtime.map_err(Error::runtime)?;
         let handle = runtime.handle().clone();
-        redsync.pin_tasks_to(handle.clone());
+        redsync.engine.tasks.pin_to(handle.clone());
 
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new()

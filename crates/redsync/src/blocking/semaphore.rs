@@ -49,10 +49,8 @@ impl Redsync {
         &self,
         name: impl AsRef<str>,
     ) -> Result<Option<SemaphoreInspection>, Error> {
-        let redsync = self.redsync.clone();
         let name = name.as_ref().to_owned();
-        self.thread
-            .wait_for(async move { redsync.inspect_semaphore(name).await })
+        self.call(|redsync| async move { redsync.inspect_semaphore(name).await })
     }
 }
 
