@@ -140,15 +140,7 @@ impl Mutex {
         // The extension only raises the counter. It must not shorten the lease, because the release
         // may fail.
         let nodes = inspection.nodes().iter();
-        let leases = nodes.flat_map(|report| {
-            report
-                .answer
-                .as_ref()
-                .ok()
-                .into_iter()
-                .flatten()
-                .chain(&report.readers)
-        });
+        let leases = nodes.flat_map(|it| it.answer.iter().flatten().chain(&it.readers));
         let left = leases
             .filter(|lease| lease.token() == token.as_str())
             .map(|lease| match lease.time_left() {

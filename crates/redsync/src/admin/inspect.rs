@@ -47,34 +47,23 @@ impl Redsync {
             .await;
 
         let reports = self.engine.nodes.iter().zip(answers).map(|(node, answer)| {
-            let (snapshot, uptime, error) = match answer {
+            let (mut snapshot, uptime, error) = match answer {
                 Ok((snapshot, uptime)) => (snapshot, uptime, None),
                 Err(error) => (Look::new(None, Vec::new(), 0), Uptime::Unknown, Some(error)),
             };
-            let Look {
-                holder,
-                readers,
-                mut queue,
-                waiting,
-                fence,
-                micros: _,
-                is_in_ledger,
-            } = snapshot;
             // A holder that queues to regain its lease is no waiter.
-            let holders = queue
-                .extract_if(.., |entry| entry.ticket() == Ticket::HOLDER)
-                .count();
-            let waiting = waiting.saturating_sub(holders as u64);
+            let is_holder = |entry: &mut QueueEntry| entry.ticket() == Ticket::HOLDER;
+            let holders = snapshot.queue.extract_if(.., is_holder).count();
 
             NodeReport {
                 node: node.to_string(),
-                answer: error.map_or(Ok(holder), Err),
-                readers,
-                queue,
-                waiting,
-                fence,
+                answer: error.map_or(Ok(snapshot.holder), Err),
+                readers: snapshot.readers,
+                queue: snapshot.queue,
+                waiting: snapshot.waiting.saturating_sub(holders as u64),
+                fence: snapshot.fence,
                 uptime,
-                is_in_ledger,
+                is_in_ledger: snapshot.is_in_ledger,
                 run: node.server_run(),
                 pause_mode: self.engine.defaults.pause_mode,
                 max_expiry: self.engine.defaults.max_expiry,
@@ -280,8 +269,13 @@ impl Inspection {
     /// Says why nodes have failed, for the command. Empty if none has.
     #[doc(hidden)]
     pub fn describe_failures(&self) -> Message {
+        NodeError::grouped(&self.failures())
+    }
+
+    /// Returns the errors of the nodes that did not answer.
+    pub(crate) fn failures(&self) -> Vec<NodeError> {
         let errors = self.nodes.iter().filter_map(|it| it.answer.as_ref().err());
-        NodeError::grouped(&Vec::from_iter(errors.cloned()))
+        errors.cloned().collect()
     }
 
     /// Returns whether the lock is held, by majority.
@@ -346,11 +340,8 @@ impl Inspection {
     /// Returns what an operator must fix, if so many nodes need fixing that no majority can answer;
     /// see [`Error::remedy`](crate::Error::remedy).
     pub fn remedy(&self) -> Option<Remedy> {
-        let failures = self
-            .nodes
-            .iter()
-            .filter_map(|node| node.answer.as_ref().err());
-        Remedy::of_too_many(failures.filter_map(NodeError::remedy), self.quorum)
+        let failures = self.failures();
+        Remedy::of_too_many(failures.iter().filter_map(NodeError::remedy), self.quorum)
     }
 
     /// Returns who holds the lock, if one token has a majority.
@@ -416,28 +407,10 @@ mod tests {
     }
 
     fn state(answers: &[Option<(&str, u64)>]) -> LockState {
-        let nodes = answers.iter().map(|answer| {
-            let holder = answer
-                .map(|(token, secs)| Holder::new(token, TimeLeft::For(Duration::from_secs(secs))));
-            NodeReport {
-                node: "node".into(),
-                answer: Ok(holder),
-                readers: Vec::new(),
-                queue: Vec::new(),
-                waiting: 0,
-                fence: None,
-                uptime: Uptime::Unbroken,
-                is_in_ledger: false,
-                run: None,
-                pause_mode: PauseMode::Guard,
-                max_expiry: None,
-            }
-        });
-        Inspection {
-            quorum: Quorum::of(answers.len()).unwrap(),
-            nodes: nodes.collect(),
-        }
-        .state()
+        let holder = |(token, secs)| Holder::new(token, TimeLeft::For(Duration::from_secs(secs)));
+        let holders: Vec<_> = answers.iter().map(|answer| answer.map(holder)).collect();
+        let answers: Vec<_> = holders.iter().map(Option::as_ref).collect();
+        LockState::from_answers(Quorum::of(answers.len()).unwrap(), &answers)
     }
 
     #[test]

@@ -33,10 +33,23 @@ impl Redsync {
         name: impl AsRef<str>,
     ) -> Result<Option<SemaphoreInspection>, Error> {
         let name = LockName::new(name)?;
-        let Some(slots) = self.slots_in_use(&name).await? else {
+        let capacity = self.inspect(name.slots_mark()?).await?;
+        let in_use = match capacity.state() {
+            LockState::Held(lease) => Slots::in_token(lease.token()),
+            LockState::Free | LockState::Contended => None,
+            LockState::Unknown => {
+                let (name, errors) = (Some(name), capacity.failures());
+                return Err(self.engine.no_quorum(name, Operation::Inspect, errors));
+            }
+        };
+        let Some(slots) = in_use else {
             return Ok(None);
         };
-        self.inspect_slots(&name, slots).await.map(Some)
+
+        let inspecting = name.slots(slots)?.into_iter().map(|it| self.inspect(it));
+        let inspections = join_all(inspecting).await;
+        let slots = inspections.into_iter().collect::<Result<_, _>>()?;
+        Ok(Some(SemaphoreInspection { slots }))
     }
 
     /// Counts the taken slots of the semaphore `name`. Assumes `slots`, unless the nodes have
@@ -70,47 +83,6 @@ impl Redsync {
         let states = read(name.slots(in_use.unwrap_or(slots))?).await?;
         let is_held = |state: &&LockState| matches!(state, LockState::Held(_));
         Ok(states.iter().filter(is_held).count() as u32)
-    }
-
-    /// Reads the number of slots from the capacity lease, if there is one.
-    async fn slots_in_use(&self, name: &LockName) -> Result<Option<Slots>, Error> {
-        let capacity = self.inspect(name.slots_mark()?).await?;
-        self.require_quorum(name, &capacity)?;
-        Ok(capacity
-            .holder()
-            .and_then(|holder| Slots::in_token(holder.token())))
-    }
-
-    async fn inspect_slots(
-        &self,
-        name: &LockName,
-        slots: Slots,
-    ) -> Result<SemaphoreInspection, Error> {
-        let mut inspections = Vec::new();
-        for number in 0..slots.number() {
-            inspections.push(self.inspect(name.slot(number)?));
-        }
-
-        let slots = join_all(inspections)
-            .await
-            .into_iter()
-            .collect::<Result<_, _>>()?;
-        Ok(SemaphoreInspection { slots })
-    }
-
-    /// Fails if too few nodes have answered an `inspection` of a part of the semaphore `name`.
-    fn require_quorum(&self, name: &LockName, inspection: &Inspection) -> Result<(), Error> {
-        if inspection.state() != LockState::Unknown {
-            return Ok(());
-        }
-
-        let errors = inspection
-            .nodes()
-            .iter()
-            .filter_map(|node| node.answer.clone().err());
-        Err(self
-            .engine
-            .no_quorum(Some(name.clone()), Operation::Inspect, errors.collect()))
     }
 }
 

@@ -264,12 +264,12 @@ impl Redsync {
         let mut records = Vec::new();
         for (name, inspection) in names.iter().zip(inspections) {
             let inspection = inspection?;
-            let answers = inspection.nodes().iter().map(|node| &node.answer);
-            let failures: Vec<_> = answers.clone().filter_map(|it| it.clone().err()).collect();
+            let failures = inspection.failures();
             if failures.len() > self.engine.quorum.tolerated() {
                 let job = Some(job.clone());
                 return Err(self.engine.no_quorum(job, Operation::Inspect, failures));
             }
+            let answers = inspection.nodes().iter().map(|node| &node.answer);
             records.extend(answers.flatten().flatten().map(|holder| Record {
                 name: name.clone(),
                 holder: holder.clone(),
