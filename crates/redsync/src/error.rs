@@ -421,12 +421,7 @@ impl Error {
         };
 
         // A fault with a remedy is about the clock of a local store, and not about a job.
-        let is_about_clock = |node: &&NodeError| match node {
-            NodeError::Failed { source, .. } => {
-                source.code() == Some("CLOCK") && source.remedy().is_none()
-            }
-            _ => false,
-        };
+        let is_about_clock = |node: &&NodeError| node.has_code("CLOCK") && node.remedy().is_none();
 
         nodes.iter().filter(is_about_clock).count() > total - Quorum::majority_of(*total)
     }
@@ -524,6 +519,11 @@ impl NodeError {
     /// Returns true if the node certainly did not apply the request.
     pub(crate) fn is_certainly_unapplied(&self) -> bool {
         matches!(self, Self::Failed { source, .. } if source.applied() == Applied::No)
+    }
+
+    /// Returns true if the node has failed with this error code.
+    pub(crate) fn has_code(&self, code: &str) -> bool {
+        matches!(self, Self::Failed { source, .. } if source.code() == Some(code))
     }
 
     /// Returns true if the server is up, and has rejected the login or the user's permissions.

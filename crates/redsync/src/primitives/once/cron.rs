@@ -325,13 +325,7 @@ impl Field {
             .split(',')
             .map(|part| self.parse_range(part))
             .try_fold(0, |all, bits| bits.map(|bits| all | bits));
-        bits.map_err(|reason| {
-            format!(
-                "the {} is {text}, but {reason}",
-                self.name,
-                text = quoted(text)
-            )
-        })
+        bits.map_err(|reason| format!("the {} is {}, but {reason}", self.name, quoted(text)))
     }
 
     fn parse_range(&self, text: &str) -> Result<u64, String> {

@@ -157,17 +157,13 @@ impl Redsync {
         let name = LockName::new(name)?;
         self.engine.defaults.check_name(&name)?;
 
-        let notes = JobNotes::read(&self.engine, &name, self.engine.defaults.query_timeout).await?;
+        let timeout = self.engine.defaults.query_timeout;
+        let notes = JobNotes::read(&self.engine, &name, timeout).await?;
         let Some((time, words)) = notes.to_job().and(notes.tombstone()) else {
             return Ok(false);
         };
 
-        let writer = NoteWriter::new(
-            &self.engine,
-            &name,
-            time,
-            self.engine.defaults.query_timeout,
-        );
+        let writer = NoteWriter::new(&self.engine, &name, time, timeout);
         writer.write(NoteKind::Planned, &words).await?;
         Ok(true)
     }
@@ -246,10 +242,7 @@ impl Redsync {
 
 /// Returns true if a key holds another type of data, which affects no other job.
 fn is_about_other_data(error: &Error) -> bool {
-    let is_wrong_type = |error: &NodeError| match error {
-        NodeError::Failed { source, .. } => source.code() == Some("WRONGTYPE"),
-        _ => false,
-    };
+    let is_wrong_type = |error: &NodeError| error.has_code("WRONGTYPE");
     matches!(error, Error::NoQuorum { nodes, .. } if nodes.iter().any(is_wrong_type))
 }
 

@@ -131,9 +131,7 @@ impl RunRecords {
 }
 
 pub(super) fn lacks_replicas(error: &Error) -> bool {
-    error.nodes().iter().any(|node| {
-        matches!(node, NodeError::Failed { source, .. } if source.code() == Some(UNREPLICATED))
-    })
+    error.nodes().iter().any(|node| node.has_code(UNREPLICATED))
 }
 
 /// Even the shortest wait leaves the replicas this long, which is a round trip to any region. A probe
