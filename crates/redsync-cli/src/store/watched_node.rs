@@ -103,7 +103,12 @@ impl Node for WatchedNode {
             let extended = self.node.extend(claim, if_free).await;
             if self.end_return(&claim.token) && matches!(extended, Ok(Extended::Retaken)) {
                 let (name, node) = (&claim.name, &self.node);
-                let message = format!("put lock {name:?} back, which {node} had lost in a {cause}");
+                let message = match cause {
+                    "detour" => format!(
+                        "lock {name:?} was granted by another server, because the name of {node} leads to two"
+                    ),
+                    _ => format!("put lock {name:?} back, which {node} had lost in a {cause}"),
+                };
                 self.report.note("put_back", &message);
             }
             extended

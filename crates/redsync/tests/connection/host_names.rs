@@ -307,6 +307,31 @@ fn a_holder_that_returns_from_an_unrelated_server_keeps_new_callers_out_while_it
 }
 
 #[test]
+fn a_holder_that_has_followed_its_server_keeps_its_lock_if_the_first_address_returns_with_another()
+{
+    let servers = servers(2);
+    let [first, second] = [(); 2].map(|()| Proxy::before(&servers[0]));
+    simulate(async |network| {
+        network.set_localhost_ports(&[first.port(), second.port()]);
+        let locks = network.builder().urls("redis://localhost").build().unwrap();
+        let guard = locks.mutex("name").lock().await.unwrap();
+        network.set_port(first.port(), Condition::Closing);
+        network.set_one(0, Condition::Closing);
+        sleep(secs(4)).await;
+
+        first.lead_to(&servers[1]);
+        network.heal();
+        sleep(secs(30)).await;
+
+        assert!(guard.is_valid());
+        assert_eq!(
+            servers[1].get("name").as_deref(),
+            Some(guard.token().as_str())
+        );
+    });
+}
+
+#[test]
 fn a_holder_keeps_its_lock_when_it_returns_to_another_address_of_its_server() {
     let server = RedisServer::start();
     let zone = Proxy::before(&server);

@@ -7,7 +7,7 @@
 //! | --- | --- | --- |
 //! | is a primary, even one that refuses the handshake | ends there | |
 //! | refuses the connection, or is a replica | skips it | |
-//! | closes without a reply | skips it | The client returns to it, if it has used it or speaks TLS. |
+//! | closes without a reply | skips it | The client returns to it, if it has used it or spoken TLS with it. |
 //! | accepts, and stays silent | skips it after a while | The client pauses, and returns to it. |
 //!
 //! A client that has yet to return is on a [`Detour`].
@@ -75,6 +75,8 @@ pub(super) struct Detour {
     pub(super) passed: Vec<SocketAddr>,
     /// The first of them whose server may be alive, with leases. The client then pauses as after a restart.
     pub(super) silent: Option<SocketAddr>,
+    /// True if the client has used no primary before, and so cannot know which server the name is meant to lead to.
+    pub(super) is_first_choice: bool,
 }
 
 /// The last primary that a client has used.
@@ -104,7 +106,9 @@ impl Dialler {
     ) -> Result<Greeted, NodeFault> {
         let (Outcome::Final(greeted) | Outcome::Useless(greeted)) =
             self.search(endpoint, addresses, better_than).await;
-        greeted
+        let mut greeted = greeted?;
+        greeted.detour.is_first_choice = self.used_primary.lock().is_none();
+        Ok(greeted)
     }
 
     /// Greets the first address that accepts a connection, and searches the others if that one is of no use.
@@ -133,9 +137,10 @@ impl Dialler {
             let searching = self.search(endpoint, others, better_than);
             match self.lookups.timeout(OTHERS_TIMEOUT, searching).await {
                 Some(Outcome::Final(Ok(next))) => match addresses.accepted() {
-                    Some(closing) if !addresses.has_reply() => {
-                        Outcome::Final(self.pass_closing(endpoint, closing, next).map_or(first, Ok))
-                    }
+                    Some(closing) if !addresses.has_reply() => Outcome::Final(
+                        self.pass_closing(closing, &addresses, next)
+                            .map_or(first, Ok),
+                    ),
                     _ => Outcome::Final(Ok(next)),
                 },
                 Some(Outcome::Final(Err(other))) => Outcome::Final(first.map_err(|fault| {
@@ -208,12 +213,12 @@ impl Dialler {
     /// has used it, or has spoken TLS with it. Otherwise it would leave a holder behind that has skipped it for good.
     fn pass_closing(
         &self,
-        endpoint: &Endpoint,
         closing: SocketAddr,
+        addresses: &Addresses,
         mut next: Greeted,
     ) -> Option<Greeted> {
         let is_used = self.has_used(Some(closing));
-        if is_used || endpoint.has_tls() {
+        if is_used || addresses.0.lock().has_spoken_tls {
             next.detour.passed.push(closing);
         }
         // Without a run id, a client cannot tell whether it has left its server.
@@ -273,6 +278,8 @@ struct State {
     received: Vec<FirstBytes>,
     /// True if its reply to HELLO has said so, which even a replica that is loading gives.
     is_replica: bool,
+    /// True if an address has completed a TLS handshake.
+    has_spoken_tls: bool,
 }
 
 impl Addresses {
@@ -321,6 +328,11 @@ impl Addresses {
 
     pub(super) fn accepted(&self) -> Option<SocketAddr> {
         self.0.lock().accepted
+    }
+
+    #[cfg(feature = "tls")]
+    pub(super) fn record_tls(&self) {
+        self.0.lock().has_spoken_tls = true;
     }
 
     pub(super) fn record_role(&self, is_replica: bool) {

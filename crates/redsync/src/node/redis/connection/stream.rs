@@ -56,7 +56,9 @@ pub(crate) async fn connect(
             tokio::select! {
                 biased;
                 secured = LatencyEstimate::step(connector.connect(name.clone(), first.record(stream))) => {
-                    Ok(Box::new(decrypted.record(secured?)))
+                    let secured = secured?;
+                    addresses.record_tls();
+                    Ok(Box::new(decrypted.record(secured)))
                 }
                 said = probe_plaintext(peer) => {
                     first.replace(said);
