@@ -307,6 +307,27 @@ fn a_holder_that_returns_from_an_unrelated_server_keeps_new_callers_out_while_it
 }
 
 #[test]
+fn a_holder_that_has_redialled_past_a_silent_address_loses_its_lock_if_another_server_answers_there()
+ {
+    let servers = servers(2);
+    simulate(async |network| {
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        network.set(&servers[0], Condition::Refusing);
+        let locks = network.builder().urls("redis://localhost").build().unwrap();
+        let guard = locks.mutex("name").lock().await.unwrap();
+        network.set(&servers[0], Condition::Frozen);
+        network.set_open(&servers[1], Condition::Closing);
+        sleep(secs(10)).await;
+        assert!(guard.is_valid());
+
+        network.heal();
+        sleep(secs(4)).await;
+
+        assert!(!guard.is_valid());
+    });
+}
+
+#[test]
 fn a_holder_that_has_followed_its_server_keeps_its_lock_if_the_first_address_returns_with_another()
 {
     let servers = servers(2);

@@ -75,8 +75,8 @@ pub(super) struct Detour {
     pub(super) passed: Vec<SocketAddr>,
     /// The first of them whose server may be alive, with leases. The client then pauses as after a restart.
     pub(super) silent: Option<SocketAddr>,
-    /// True if the client has used no primary before, and so cannot know which server the name is meant to lead to.
-    pub(super) is_first_choice: bool,
+    /// True if the client was using one of them, and has followed its server from there.
+    pub(super) has_followed: bool,
 }
 
 /// The last primary that a client has used.
@@ -106,9 +106,7 @@ impl Dialler {
     ) -> Result<Greeted, NodeFault> {
         let (Outcome::Final(greeted) | Outcome::Useless(greeted)) =
             self.search(endpoint, addresses, better_than).await;
-        let mut greeted = greeted?;
-        greeted.detour.is_first_choice = self.used_primary.lock().is_none();
-        Ok(greeted)
+        greeted
     }
 
     /// Greets the first address that accepts a connection, and searches the others if that one is of no use.
@@ -203,6 +201,7 @@ impl Dialler {
         // If one server has stalled behind both addresses, they answer together.
         sleep(HEAD_START).await;
         next.detour.passed.push(silent);
+        next.detour.has_followed |= self.has_used(Some(silent));
         next.detour.silent = Some(silent);
         Some(next)
     }
@@ -218,6 +217,7 @@ impl Dialler {
         mut next: Greeted,
     ) -> Option<Greeted> {
         let is_used = self.has_used(Some(closing));
+        next.detour.has_followed |= is_used;
         if is_used || addresses.0.lock().has_spoken_tls {
             next.detour.passed.push(closing);
         }

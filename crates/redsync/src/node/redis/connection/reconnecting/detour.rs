@@ -19,15 +19,14 @@ use crate::node::redis::connection::open::Connection;
 /// lead to replicas. Returns `None`, as each `?` here does, once the connection or its client is gone.
 ///
 /// SAFETY RULE (protocol §5): the client switches even to another run id, because new clients use that server.
-/// If its first choice was unrelated to that, its guards are lost. A client that had used the passed address keeps
-/// them, because it has followed its own server, which may have restarted.
+/// Its guards are lost if the two servers are unrelated, unless it has only followed its own, which may have restarted.
 pub(super) async fn end_detour(
     shared: &Weak<Shared>,
     old: &Weak<Connection>,
     Detour {
         mut passed,
         silent,
-        is_first_choice,
+        has_followed,
     }: Detour,
 ) -> Option<Arc<Connection>> {
     let mut backoff = DIAL_AGAIN;
@@ -60,7 +59,7 @@ pub(super) async fn end_detour(
             Ok(new) if new.grants_no_locks => passed.retain(|it| Some(*it) != new.address),
             Ok(mut new) => {
                 new.evidence.ends_detour =
-                    is_first_choice && dialler.is_unrelated(new.server_info.as_ref());
+                    !has_followed && dialler.is_unrelated(new.server_info.as_ref());
                 let old = old.upgrade()?;
                 return shared.upgrade()?.switch(&old, new).then_some(old);
             }
