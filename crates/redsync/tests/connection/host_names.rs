@@ -150,7 +150,7 @@ fn a_client_does_not_leave_an_address_that_it_has_used_for_an_unrelated_server()
 }
 
 #[test]
-fn a_holder_does_not_leave_its_address_for_a_server_that_has_only_started_since() {
+fn no_client_leaves_its_address_for_a_server_that_has_only_started_since() {
     let servers = servers(2);
     let young = [Quirk::InfoShows("uptime_in_seconds", "0")];
     let unrelated = Front::before(&servers[1], &young);
@@ -163,6 +163,8 @@ fn a_holder_does_not_leave_its_address_for_a_server_that_has_only_started_since(
         sleep(secs(8)).await;
 
         assert!(!guard.is_valid());
+        let waiting = locks.mutex("name").wait(secs(30)).lock();
+        waiting.await.unwrap_err();
         assert_eq!(servers[1].get("name"), None);
     });
 }
@@ -338,6 +340,9 @@ fn a_holder_that_has_followed_its_server_keeps_its_lock_if_the_first_address_ret
         let guard = locks.mutex("name").lock().await.unwrap();
         network.set_port(first.port(), Condition::Closing);
         network.set_one(0, Condition::Closing);
+        sleep(secs(4)).await;
+        // It must remember that across a further dial.
+        second.reset();
         sleep(secs(4)).await;
 
         first.lead_to(&servers[1]);

@@ -20,10 +20,9 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::dial::{DIAL_AGAIN, Dialler, Greeted};
+use super::dial::{DIAL_AGAIN, Dialled, Dialler, Greeted};
 use super::handshake::HandshakeMode;
 use super::stream::FirstBytes;
-use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::dialect::info::ServerInfo;
@@ -75,8 +74,6 @@ pub(super) struct Detour {
     pub(super) passed: Vec<SocketAddr>,
     /// The first of them whose server may be alive, with leases. The client then pauses as after a restart.
     pub(super) silent: Option<SocketAddr>,
-    /// True if the client was using one of them, and has followed its server from there.
-    pub(super) has_followed: bool,
 }
 
 /// The last primary that a client has used.
@@ -84,7 +81,8 @@ pub(super) struct UsedPrimary {
     pub(super) address: SocketAddr,
     /// Empty if the server hides it.
     pub(super) info: ServerInfo,
-    pub(super) connected_at: TimerInstant,
+    /// The address from which the client has followed this server on a detour.
+    pub(super) followed_from: Option<SocketAddr>,
 }
 
 /// The result of a search among addresses.
@@ -201,7 +199,6 @@ impl Dialler {
         // If one server has stalled behind both addresses, they answer together.
         sleep(HEAD_START).await;
         next.detour.passed.push(silent);
-        next.detour.has_followed |= self.has_used(Some(silent));
         next.detour.silent = Some(silent);
         Some(next)
     }
@@ -217,8 +214,12 @@ impl Dialler {
         mut next: Greeted,
     ) -> Option<Greeted> {
         let is_used = self.has_used(Some(closing));
-        next.detour.has_followed |= is_used;
-        if is_used || addresses.0.lock().has_spoken_tls {
+        let followed_from = self
+            .used_primary
+            .lock()
+            .as_ref()
+            .and_then(|it| it.followed_from);
+        if is_used || followed_from == Some(closing) || addresses.0.lock().has_spoken_tls {
             next.detour.passed.push(closing);
         }
         // Without a run id, a client cannot tell whether it has left its server.
@@ -229,27 +230,44 @@ impl Dialler {
     }
 
     /// SAFETY RULE (protocol §5): a client leaves an address that it has used only for the same server, or for
-    /// its successor. On an unrelated one, a holder would outlive its lease on the first. A server that has started
-    /// since may be either, so only a client without locks goes there.
+    /// its successor. On any other, a lease could be granted that is still held on the first. A server that has
+    /// started since may be the same one, but nothing proves that.
     fn may_leave(&self, address: SocketAddr, next: &Greeted) -> bool {
-        let has_holder = self.watch.has_holder();
         match (&*self.used_primary.lock(), &next.server_info) {
             (Some(used), Some(info)) if used.address == address => {
-                let may_have_restarted = info.started().is_none_or(|at| at >= used.connected_at);
-                info.shares_history_with(&used.info) || (may_have_restarted && !has_holder)
+                info.shares_history_with(&used.info)
             }
             _ => true,
         }
     }
 
-    /// Returns true if neither `server` nor the last primary has been the other's replica.
-    pub(super) fn is_unrelated(&self, server: Option<&ServerInfo>) -> bool {
-        match (&*self.used_primary.lock(), server) {
-            (Some(used), Some(info)) => {
+    /// Returns true if neither the `new` server nor the last primary has been the other's replica. An address from
+    /// which the client has followed its server is exempt, because that server may have restarted.
+    pub(super) fn is_unrelated(&self, new: &Dialled) -> bool {
+        match (&*self.used_primary.lock(), &new.server_info) {
+            (Some(used), Some(info)) if used.followed_from != new.address => {
                 !info.shares_history_with(&used.info) && !used.info.shares_history_with(info)
             }
             _ => false,
         }
+    }
+
+    /// Records the server that the client uses from now on, if that is a primary.
+    pub(super) fn record_primary(&self, dialled: &Dialled) {
+        let Some(address) = dialled.address.filter(|_| !dialled.grants_no_locks) else {
+            return;
+        };
+        let mut used = self.used_primary.lock();
+        let followed_from = match &*used {
+            Some(last) if last.address == address => last.followed_from,
+            Some(last) if dialled.detour.passed.contains(&last.address) => Some(last.address),
+            _ => None,
+        };
+        *used = Some(UsedPrimary {
+            address,
+            info: dialled.server_info.clone().unwrap_or_default(),
+            followed_from,
+        });
     }
 
     fn has_used_run(&self, run_id: &str) -> bool {

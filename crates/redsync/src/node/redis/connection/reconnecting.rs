@@ -24,7 +24,6 @@ use tokio::task::AbortHandle;
 
 use self::connections::{Connections, Next, Task};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
-use super::addresses::UsedPrimary;
 use super::capabilities::Capabilities;
 use super::dial::{DIAL_AGAIN, Dialled, Dialler};
 use super::memory::history::ServerHistory;
@@ -385,13 +384,7 @@ impl Shared {
         if let Some(info) = self.history.record(dialled.server_info.clone()) {
             self.dialler.watch.record(info, dialled.evidence.clone());
         }
-        if let Some(address) = dialled.address.filter(|_| !dialled.grants_no_locks) {
-            *self.dialler.used_primary.lock() = Some(UsedPrimary {
-                address,
-                info: dialled.server_info.clone().unwrap_or_default(),
-                connected_at: TimerInstant::now(),
-            });
-        }
+        self.dialler.record_primary(dialled);
         self.dialler.lookups.forget_answers();
         let is_genuine = dialled.connection.capabilities.is_genuine;
         self.was_genuine.store(is_genuine, Ordering::Relaxed);

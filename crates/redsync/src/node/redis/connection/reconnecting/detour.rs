@@ -19,15 +19,11 @@ use crate::node::redis::connection::open::Connection;
 /// lead to replicas. Returns `None`, as each `?` here does, once the connection or its client is gone.
 ///
 /// SAFETY RULE (protocol §5): the client switches even to another run id, because new clients use that server.
-/// Its guards are lost if the two servers are unrelated, unless it has only followed its own, which may have restarted.
+/// Its guards are lost if the two servers are unrelated.
 pub(super) async fn end_detour(
     shared: &Weak<Shared>,
     old: &Weak<Connection>,
-    Detour {
-        mut passed,
-        silent,
-        has_followed,
-    }: Detour,
+    Detour { mut passed, silent }: Detour,
 ) -> Option<Arc<Connection>> {
     let mut backoff = DIAL_AGAIN;
     while !passed.is_empty() {
@@ -58,8 +54,7 @@ pub(super) async fn end_detour(
         match dialled {
             Ok(new) if new.grants_no_locks => passed.retain(|it| Some(*it) != new.address),
             Ok(mut new) => {
-                new.evidence.ends_detour =
-                    !has_followed && dialler.is_unrelated(new.server_info.as_ref());
+                new.evidence.ends_detour = dialler.is_unrelated(&new);
                 let old = old.upgrade()?;
                 return shared.upgrade()?.switch(&old, new).then_some(old);
             }
