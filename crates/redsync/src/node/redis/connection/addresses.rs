@@ -12,6 +12,7 @@
 //!
 //! A client that has yet to return is on a [`Detour`].
 
+use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -81,8 +82,8 @@ pub(super) struct UsedPrimary {
     pub(super) address: SocketAddr,
     /// Empty if the server hides it.
     pub(super) info: ServerInfo,
-    /// The address from which the client has followed this server on a detour.
-    pub(super) followed_from: Option<SocketAddr>,
+    /// The addresses that the client has used, and left on its detour, each with the run id that it had there.
+    left: HashMap<SocketAddr, String>,
 }
 
 /// The result of a search among addresses.
@@ -214,12 +215,9 @@ impl Dialler {
         mut next: Greeted,
     ) -> Option<Greeted> {
         let is_used = self.has_used(Some(closing));
-        let followed_from = self
-            .used_primary
-            .lock()
-            .as_ref()
-            .and_then(|it| it.followed_from);
-        if is_used || followed_from == Some(closing) || addresses.0.lock().has_spoken_tls {
+        let has_left = |used: &UsedPrimary| used.left.contains_key(&closing);
+        let was_used = is_used || self.used_primary.lock().as_ref().is_some_and(has_left);
+        if was_used || addresses.0.lock().has_spoken_tls {
             next.detour.passed.push(closing);
         }
         // Without a run id, a client cannot tell whether it has left its server.
@@ -241,15 +239,16 @@ impl Dialler {
         }
     }
 
-    /// Returns true if neither the `new` server nor the last primary has been the other's replica. An address from
-    /// which the client has followed its server is exempt, because that server may have restarted.
+    /// Returns true if neither the `new` server nor the last primary has been the other's replica. An address that
+    /// has led to the last primary itself is exempt, because that may have restarted.
     pub(super) fn is_unrelated(&self, new: &Dialled) -> bool {
-        match (&*self.used_primary.lock(), &new.server_info) {
-            (Some(used), Some(info)) if used.followed_from != new.address => {
-                !info.shares_history_with(&used.info) && !used.info.shares_history_with(info)
-            }
-            _ => false,
-        }
+        let (Some(used), Some(info)) = (&*self.used_primary.lock(), &new.server_info) else {
+            return false;
+        };
+        let former_run = new.address.and_then(|address| used.left.get(&address));
+        former_run.is_none_or(|run_id| run_id != used.info.run_id())
+            && !info.shares_history_with(&used.info)
+            && !used.info.shares_history_with(info)
     }
 
     /// Records the server that the client uses from now on, if that is a primary.
@@ -258,15 +257,16 @@ impl Dialler {
             return;
         };
         let mut used = self.used_primary.lock();
-        let followed_from = match &*used {
-            Some(last) if last.address == address => last.followed_from,
-            Some(last) if dialled.detour.passed.contains(&last.address) => Some(last.address),
-            _ => None,
-        };
+        let mut left = used.take().map_or_default(|mut last| {
+            last.left
+                .insert(last.address, last.info.run_id().to_owned());
+            last.left
+        });
+        left.retain(|address, _| dialled.detour.passed.contains(address));
         *used = Some(UsedPrimary {
             address,
             info: dialled.server_info.clone().unwrap_or_default(),
-            followed_from,
+            left,
         });
     }
 
