@@ -346,7 +346,8 @@ fn waiters_with_fences_keep_their_order_although_a_later_one_ends_its_pause_soon
         }
         let order = std::sync::Mutex::new(Vec::new());
         let call = async |(number, redsync): (u64, Redsync)| {
-            sleep(secs(number)).await;
+            // Far apart, because tickets follow the server's clock, which goes on if the machine stalls.
+            sleep(secs(10 * number)).await;
             let mutex = redsync.mutex("name").expiry(ms(50_000 - 90 * number));
             let _guard = mutex.fenced().lock().await.unwrap();
             order.lock().unwrap().push(number);
