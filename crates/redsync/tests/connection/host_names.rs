@@ -309,6 +309,24 @@ fn a_holder_that_returns_from_an_unrelated_server_keeps_new_callers_out_while_it
 }
 
 #[test]
+fn a_holder_returns_to_an_address_that_has_closed_after_a_tls_handshake() {
+    let servers = [RedisServer::builder().tls().start(), RedisServer::start()];
+    simulate(async |network| {
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        network.end_tls_as(&servers[0]);
+        network.set(&servers[0], Condition::Closing);
+        let locks = network.builder().urls("rediss://localhost?tls=insecure");
+        let guard = locks.build().unwrap().mutex("name").lock().await.unwrap();
+        assert!(servers[1].get("name").is_some());
+
+        network.heal();
+        sleep(secs(4)).await;
+
+        assert!(!guard.is_valid() && servers[0].get("name").is_some());
+    });
+}
+
+#[test]
 fn a_holder_that_has_redialled_past_a_silent_address_loses_its_lock_if_another_server_answers_there()
  {
     let servers = servers(2);

@@ -26,12 +26,14 @@ pub(crate) mod wrong_clock;
 
 use std::error::Error;
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use redsync::clock::{Clock, DrivenClock};
 use redsync::node::{IntoNodes, IntoUrls, MemoryNode};
 use redsync::{Builder, LockOptions, Mutex, Redsync, Wait};
 use redsync_testkit::{RedisServer, Stopwatch, secs, wait_until};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 
 #[allow(unused_imports, reason = "each test program uses a part of them")]
 pub(crate) use self::checks::{
@@ -232,4 +234,15 @@ pub(crate) fn assert_contains(text: &(impl Display + ?Sized), parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part:?} is missing in: {text}");
     }
+}
+
+/// Returns the settings for a proxy that ends TLS with the certificate of `server`.
+pub(crate) fn tls_config(server: &RedisServer) -> Arc<rustls::ServerConfig> {
+    let certificate = CertificateDer::from_pem_file(server.dir().join("server.pem"));
+    let key = PrivateKeyDer::from_pem_file(server.dir().join("server.key"));
+    #[expect(deprecated, reason = "the library uses ring too")]
+    let config = rustls::ServerConfig::builder()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.unwrap()], key.unwrap());
+    Arc::new(config.unwrap())
 }

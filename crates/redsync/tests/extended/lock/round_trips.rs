@@ -19,9 +19,10 @@ use redsync::{Redsync, blocking};
 use redsync_testkit::{
     Cluster, RedisServer, Sentinels, ServerBuilder, Stopwatch, secs, wait_until,
 };
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn, yield_now};
+
+use crate::support::tls_config;
 
 /// The name of each row, its number of nodes, and their URL.
 const DEPLOYMENTS: [(&str, usize, &str); 11] = [
@@ -595,13 +596,7 @@ impl Link {
         client.set_nodelay(true).unwrap();
         let mut client: Box<dyn Stream> = Box::new(client);
         if let Some(server) = tls {
-            let certificate = CertificateDer::from_pem_file(server.dir().join("server.pem"));
-            let key = PrivateKeyDer::from_pem_file(server.dir().join("server.key"));
-            #[expect(deprecated, reason = "the library uses ring too")]
-            let config = rustls::ServerConfig::builder()
-                .with_no_client_auth()
-                .with_single_cert(vec![certificate.unwrap()], key.unwrap());
-            let session = rustls::ServerConnection::new(Arc::new(config.unwrap()));
+            let session = rustls::ServerConnection::new(tls_config(server));
             client = Box::new(rustls::StreamOwned::new(session.unwrap(), client));
         }
 
