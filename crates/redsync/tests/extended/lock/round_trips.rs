@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::mem::take;
 use std::net::{TcpListener, TcpStream};
 use std::pin::Pin;
-use std::sync::{Arc, LazyLock, mpsc};
+use std::sync::{LazyLock, mpsc};
 use std::time::Duration;
 use std::{fmt, fs, future, thread};
 
