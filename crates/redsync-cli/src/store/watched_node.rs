@@ -105,7 +105,7 @@ impl Node for WatchedNode {
                 let (name, node) = (&claim.name, &self.node);
                 let message = match cause {
                     "detour" => format!(
-                        "lock {name:?} was granted by another server, because the name of {node} leads to two"
+                        "lock {name:?} was granted by another server, because the name of {node} leads to two primaries"
                     ),
                     _ => format!("put lock {name:?} back, which {node} had lost in a {cause}"),
                 };

@@ -48,7 +48,7 @@ pub(crate) trait Watcher: Send + Sync {
 /// Why a server may have lost its leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Forgetting {
-    /// It never had them: the client has returned to it from an unrelated server at another address.
+    /// The client has returned to it from another primary, which has renewed the leases meanwhile.
     Detour,
     /// Another process has taken its place.
     Restart,

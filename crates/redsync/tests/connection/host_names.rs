@@ -376,31 +376,37 @@ fn a_holder_that_has_followed_its_server_keeps_its_lock_if_the_first_address_ret
 }
 
 #[test]
-fn a_holder_that_has_followed_a_successor_loses_its_lock_if_the_first_address_returns_with_another()
-{
-    let (old, empty) = (RedisServer::start(), RedisServer::start());
-    let successor = RedisServer::builder().replica_of(&old).start();
-    let first = Proxy::before(&old);
-    old.command(&["SET", "linked", "yes"]);
-    wait_until("it replicates", DEADLINE, || {
-        successor.get("linked").is_some()
-    });
-    simulate(async |network| {
-        network.set_localhost_ports(&[first.port(), successor.port()]);
-        let locks = network.builder().urls("redis://localhost").build().unwrap();
-        let guard = locks.mutex("name").lock().await.unwrap();
-        successor.command(&["REPLICAOF", "NO", "ONE"]);
-        network.set_port(first.port(), Condition::Closing);
-        network.set_one(0, Condition::Closing);
-        sleep(secs(10)).await;
-        assert!(guard.is_valid());
+fn a_holder_that_has_followed_a_successor_loses_its_lock_if_a_primary_returns_without_it() {
+    for has_restarted in [true, false] {
+        let (old, empty) = (RedisServer::start(), RedisServer::start());
+        let successor = RedisServer::builder().replica_of(&old).start();
+        let first = Proxy::before(&old);
+        old.command(&["SET", "linked", "yes"]);
+        wait_until("it replicates", DEADLINE, || {
+            successor.get("linked").is_some()
+        });
+        simulate(async |network| {
+            network.set_localhost_ports(&[first.port(), successor.port()]);
+            let locks = network.builder().urls("redis://localhost").build().unwrap();
+            let guard = locks.mutex("name").lock().await.unwrap();
+            successor.command(&["REPLICAOF", "NO", "ONE"]);
+            network.set_port(first.port(), Condition::Closing);
+            network.set_one(0, Condition::Closing);
+            sleep(secs(10)).await;
+            assert!(guard.is_valid());
 
-        first.lead_to(&empty);
-        network.heal();
-        sleep(secs(5)).await;
+            if has_restarted {
+                first.lead_to(&empty);
+            } else {
+                // No key expires in simulated time.
+                old.command(&["DEL", "name"]);
+            }
+            network.heal();
+            sleep(secs(5)).await;
 
-        assert!(!guard.is_valid());
-    });
+            assert!(!guard.is_valid(), "{has_restarted}");
+        });
+    }
 }
 
 #[test]

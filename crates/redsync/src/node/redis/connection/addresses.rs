@@ -239,16 +239,15 @@ impl Dialler {
         }
     }
 
-    /// Returns true if neither the `new` server nor the last primary has been the other's replica. An address that
-    /// has led to the last primary itself is exempt, because that may have restarted.
-    pub(super) fn is_unrelated(&self, new: &Dialled) -> bool {
+    /// Returns true if the last primary may go on granting beside the `new` one, which is neither that process nor
+    /// its successor. An address that has led to the last primary itself is exempt, because that may have restarted.
+    pub(super) fn leaves_a_primary(&self, new: &Dialled) -> bool {
         let (Some(used), Some(info)) = (&*self.used_primary.lock(), &new.server_info) else {
             return false;
         };
         let former_run = new.address.and_then(|address| used.left.get(&address));
         former_run.is_none_or(|run_id| run_id != used.info.run_id())
             && !info.shares_history_with(&used.info)
-            && !used.info.shares_history_with(info)
     }
 
     /// Records the server that the client uses from now on, if that is a primary.

@@ -59,7 +59,7 @@ pub(crate) struct Evidence {
     is_witnessed: bool,
     /// True if the connection has asked the server to announce each flush.
     pub(crate) hears_flushes: bool,
-    /// True if the connection ends a detour to an unrelated server.
+    /// True if the connection ends a detour to another primary.
     pub(crate) ends_detour: bool,
     /// A silent address that the client has passed to reach an unknown server, and when.
     silence: Option<(SocketAddr, TimerInstant)>,

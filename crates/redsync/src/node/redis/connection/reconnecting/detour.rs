@@ -19,7 +19,7 @@ use crate::node::redis::connection::open::Connection;
 /// lead to replicas. Returns `None`, as each `?` here does, once the connection or its client is gone.
 ///
 /// SAFETY RULE (protocol §5): the client switches even to another run id, because new clients use that server.
-/// Its guards are lost if the two servers are unrelated.
+/// If it leaves another primary behind, a guard is lost unless the server still has its lease.
 pub(super) async fn end_detour(
     shared: &Weak<Shared>,
     old: &Weak<Connection>,
@@ -54,7 +54,7 @@ pub(super) async fn end_detour(
         match dialled {
             Ok(new) if new.grants_no_locks => passed.retain(|it| Some(*it) != new.address),
             Ok(mut new) => {
-                new.evidence.ends_detour = dialler.is_unrelated(&new);
+                new.evidence.ends_detour = dialler.leaves_a_primary(&new);
                 let old = old.upgrade()?;
                 return shared.upgrade()?.switch(&old, new).then_some(old);
             }
