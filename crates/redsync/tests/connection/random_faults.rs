@@ -258,14 +258,18 @@ impl History<'_> {
         // A client finds out that a connection is dead or slow only by using it.
         let ended = Instant::now();
         for round in 0.. {
-            if ended.elapsed() >= RECOVERY {
+            let caller = self.caller(&format!("early{round}"));
+            let may_need_upgrade =
+                caller.use_all_servers().await.is_err() && self.network.has_slow_connection();
+            self.pass(secs(1)).await;
+            let limit = if may_need_upgrade {
+                RECOVERY + LONGEST_UPGRADE_PAUSE
+            } else {
+                RECOVERY
+            };
+            if ended.elapsed() >= limit {
                 break;
             }
-            _ = self
-                .caller(&format!("early{round}"))
-                .use_all_servers()
-                .await;
-            self.pass(secs(1)).await;
         }
         self.caller("late").use_all_servers().await.unwrap();
         self.caller("handover").hand_over().await;
@@ -305,3 +309,6 @@ const STEPS: u32 = 80;
 
 /// So long after the last fault, a busy client works like a new one. A lookup may stay silent for 30 s.
 const RECOVERY: Duration = secs(60);
+
+/// Each dial for a faster connection that fails doubles the pause before the next, up to this (protocol §5).
+const LONGEST_UPGRADE_PAUSE: Duration = secs(600);
