@@ -3,17 +3,18 @@
 use std::fmt;
 use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
 use crate::support::in_flight::counting_node;
 use crate::support::own_client::PlainClient;
 use crate::support::{Held, assert_contains, assert_taken, connect_urls, patient_builder};
-use redsync::node::{Answer, Node, NodeFault};
+use redsync::node::{Answer, Claim, Expiry, Node, NodeFault, Released, Succession};
 use redsync::redis::{Client, Command, Messages, RedisNode, Reply};
-use redsync::{ErrorKind, LockName, Redsync};
+use redsync::{ErrorKind, LockName, Redsync, Token};
 use redsync_testkit::{RedisServer, ms, secs};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// How long a test waits for an event on a busy machine.
@@ -132,6 +133,59 @@ async fn a_test_of_pushes_that_a_busy_server_has_refused_is_repeated() {
     };
 
     timeout(DEADLINE, waiting).await.unwrap();
+}
+
+/// A release may reach a slow node between the two requests of a client's first attempt.
+#[tokio::test]
+async fn a_first_lease_that_is_released_at_once_is_not_written_again() {
+    let server = RedisServer::start();
+    let client = PlainClient::connect(&server.address()).await.unwrap();
+    let (go_on, gate) = watch::channel(false);
+    let node = RedisNode::with_client(HoldsScriptAfterSet(client, false.into(), gate));
+    let (name, token) = (
+        LockName::new("name").unwrap(),
+        Token::from_text("token").unwrap(),
+    );
+    let claim = Claim::new(name, token, Expiry::new(secs(600)).unwrap());
+
+    let releasing = async {
+        while server.get("name").is_none() {
+            tokio::task::yield_now().await;
+        }
+        let released = node.release(&claim.name, &claim.token, Succession::HandOver);
+        assert_eq!(released.await.unwrap(), Released::Released);
+        go_on.send(true).unwrap();
+    };
+    let both = async { tokio::join!(node.acquire(&claim), releasing).0 };
+    timeout(DEADLINE, both).await.unwrap().unwrap();
+
+    assert_eq!(server.get("name"), None);
+}
+
+/// Holds the command after a `SET` back, until the gate opens.
+#[derive(Debug)]
+struct HoldsScriptAfterSet(PlainClient, AtomicBool, watch::Receiver<bool>);
+
+impl Client for HoldsScriptAfterSet {
+    fn execute(&self, command: Command) -> Answer<'_, Reply> {
+        let follows_set = self.1.swap(command.parts().next() == Some(b"SET"), Relaxed);
+        Box::pin(async move {
+            if follows_set {
+                self.2.clone().wait_for(|is_open| *is_open).await.unwrap();
+            }
+            self.0.execute(command).await
+        })
+    }
+
+    fn subscribe<'a>(&'a self, _: &'a str, _: Messages) -> Answer<'a, bool> {
+        Box::pin(ready(Ok(false)))
+    }
+}
+
+impl fmt::Display for HoldsScriptAfterSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("server")
+    }
 }
 
 /// Refuses the script that tests whether pushes arrive, and counts its calls.

@@ -18,6 +18,7 @@ use super::eval::preload;
 use super::hints::Hints;
 use super::paused::{held_back_for, look_instead};
 use super::permissions::{can_check_in_grant, check_permissions, needs_permission_check};
+use crate::node::redis::connection::capabilities::Probe;
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::ledger::Ledger;
@@ -33,6 +34,15 @@ pub(crate) fn acquire<'a>(
     hints: &'a Hints,
     claim: &'a Claim,
 ) -> Answer<'a, Acquired> {
+    let shares_database = route.own_client_shares_database();
+    if shares_database.is_some_and(|it| it.get() == Probe::Untested) {
+        return Box::pin(async move {
+            let _listed = route.first_attempts.list(claim);
+            let ledger = route.known_ledger(&claim.name);
+            check_and_acquire(route, hints, claim, ledger).await
+        });
+    }
+
     let ledger = route.known_ledger(&claim.name);
     let may_connect = ledger.is_none() && claim.pause_rule.is_some() && route.single().is_some();
     if may_connect || held_back_for(route, claim).is_some() {

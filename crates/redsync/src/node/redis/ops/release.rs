@@ -30,6 +30,10 @@ pub(crate) async fn release_lease(
     token: &Token,
     succession: Succession,
 ) -> Result<Released, NodeFault> {
+    if route.is_own_client() {
+        route.first_attempts.record_release(name, token);
+    }
+
     // The fast paths refuse a lock with waiters. Trying them would cost a round trip, and let
     // releases overtake each other.
     if token.is_shared() || hints.recently_queued.contains(name) {

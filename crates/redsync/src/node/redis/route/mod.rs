@@ -3,12 +3,13 @@
 //! Only this folder knows whether a node is a single server, a cluster or the program's own client.
 //! This file connects and sends. `status` reports the server's capabilities and health,
 //! `subscriptions` subscribes to its pushes, and `failover` reads its failover settings. `cluster`
-//! follows a cluster's slot map, `own_client` asks the server behind the program's own client,
+//! follows a cluster's slot map, `own_client` and `first_attempts` serve the program's own client,
 //! `redis_rs` adapts the redis crate, and `checked_prefixes` caches permission checks.
 
 pub(crate) mod checked_prefixes;
 mod cluster;
 pub(crate) mod failover;
+mod first_attempts;
 mod own_client;
 #[cfg(feature = "redis-rs")]
 pub(crate) mod redis_rs;
@@ -53,6 +54,7 @@ pub(crate) struct Route {
     pub(crate) permitted: Mutex<CheckedPrefixes>,
     /// The URL's parameter.
     restart_guard: Option<bool>,
+    pub(crate) first_attempts: first_attempts::FirstAttempts,
 }
 
 /// How the node reaches its server.
@@ -127,6 +129,7 @@ impl Route {
             server,
             pushes,
             permitted: Mutex::default(),
+            first_attempts: first_attempts::FirstAttempts::default(),
             restart_guard,
         }
     }

@@ -134,6 +134,10 @@ async fn set_on_own_client(
         Err(fault) if is_command_refusal(&fault) => true,
         Err(fault) => return Err(fault.perhaps_applied()),
     };
+    // Its release may have ended the lease. The acquire script would then grant one that nobody ends.
+    if !is_seen && route.first_attempts.is_released(claim) {
+        return Ok(SetOutcome::Free);
+    }
     shares_database.settle(is_seen);
     if is_seen {
         Ok(SetOutcome::Free)
