@@ -157,7 +157,7 @@ async fn a_first_lease_that_is_released_at_once_is_not_written_again() {
         go_on.send(true).unwrap();
     };
     let both = async { tokio::join!(node.acquire(&claim), releasing).0 };
-    timeout(DEADLINE, both).await.unwrap().unwrap();
+    timeout(DEADLINE, both).await.unwrap().unwrap_err();
 
     assert_eq!(server.get("name"), None);
 }

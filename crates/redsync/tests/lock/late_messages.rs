@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::support::delayed_node::{
     DelayedNode, Delivery, delayed, direct, over_nodes, settle, until,
 };
+use crate::support::network::simulate;
 use crate::support::{
     DEADLINE, Held, assert_contains, assert_taken, client_for, cluster, connect, connect_to, soon,
     timed, with_causes,
@@ -557,4 +558,25 @@ async fn entering_without_queue_entries_is_an_error() {
         let asked = soon(node.enter(&ClientId::random(), &[])).await;
         assert!(asked.is_err(), "{node}: {asked:?}");
     }
+}
+
+/// Another thread's release may come between the two commands of a connection's first attempt.
+#[test]
+fn the_probe_behind_a_first_lease_leaves_no_lease_of_its_own() {
+    let server = Arc::new(RedisServer::start());
+    simulate(async |network| {
+        let releasing = Arc::clone(&server);
+        network.intercept(move |words| {
+            if let ["SET", .., "GET"] = words {
+                assert_eq!(releasing.command(&["DEL", "name"]).int(), 1);
+            }
+            None
+        });
+        let mutex = network.client(&server.url()).mutex("name");
+
+        let _guard = mutex.expiry(secs(600)).lock_now().await.unwrap();
+
+        assert_eq!(server.command_count("set"), 2);
+        assert!(server.command(&["PTTL", "name"]).int() <= 1);
+    });
 }

@@ -8,7 +8,7 @@
 
 use std::pin::pin;
 
-use super::set::{SetOutcome, set_command};
+use super::set::{SetOutcome, set_command, set_for_millis};
 use crate::node::redis::connection::capabilities::{Probe, ProbedCapability};
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_command_refusal;
@@ -45,7 +45,8 @@ async fn set_and_read(
     is_probe: bool,
 ) -> Result<SetOutcome, NodeFault> {
     let read = if is_probe {
-        set_command(claim).arg("GET")
+        // If a release comes between the two commands, this one writes a lease that nobody ends.
+        set_for_millis(claim, 1).arg("GET")
     } else {
         Command::new("GET").arg(claim.name.as_str())
     };
@@ -134,13 +135,14 @@ async fn set_on_own_client(
         Err(fault) if is_command_refusal(&fault) => true,
         Err(fault) => return Err(fault.perhaps_applied()),
     };
-    // Its release may have ended the lease. The acquire script would then grant one that nobody ends.
-    if !is_seen && route.first_attempts.is_released(claim) {
-        return Ok(SetOutcome::Free);
-    }
     shares_database.settle(is_seen);
     if is_seen {
         Ok(SetOutcome::Free)
+    } else if route.first_attempts.is_released(claim) {
+        // The release may have ended the lease. The acquire script would then grant one that nobody ends.
+        Err(NodeFault::nonsense(
+            "the lock was released during its attempt",
+        ))
     } else {
         Ok(SetOutcome::Unclear)
     }

@@ -57,6 +57,10 @@ async fn set_if_free(route: &Route, claim: &Claim) -> Result<SetOutcome, NodeFau
 
 /// Returns `SET name token NX PX expiry`.
 pub(super) fn set_command(claim: &Claim) -> Command {
+    set_for_millis(claim, claim.expiry.as_millis())
+}
+
+pub(super) fn set_for_millis(claim: &Claim, millis: u64) -> Command {
     const OPTION_BYTES: usize = 20;
 
     let (name, token) = (claim.name.as_str(), claim.token.as_str());
@@ -65,7 +69,7 @@ pub(super) fn set_command(claim: &Claim) -> Command {
         .arg(token)
         .arg("NX")
         .arg("PX")
-        .number(claim.expiry.as_millis())
+        .number(millis)
         .with_effect(Effect::Grants)
 }
 
