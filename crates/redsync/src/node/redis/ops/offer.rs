@@ -11,7 +11,7 @@ use super::eval::evaluate;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::unexpected;
-use crate::node::redis::dialect::slots::slot_of;
+use crate::node::redis::dialect::slots::lock_slot;
 use crate::node::redis::dialect::{keys, scripts};
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::Command;
@@ -28,7 +28,7 @@ pub(crate) fn begin_offer<'a>(
     let connection = route.open_connection(door)?;
     let capabilities = &connection.capabilities;
     let channel = if capabilities.is_cluster {
-        keys::channel_in_slot(client, slot_of(door.as_str().as_bytes()))
+        keys::channel_in_slot(client, lock_slot(door))
     } else {
         keys::channel(client)
     };

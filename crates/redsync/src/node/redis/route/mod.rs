@@ -54,6 +54,7 @@ pub(crate) struct Route {
     pub(crate) permitted: Mutex<CheckedPrefixes>,
     /// The URL's parameter.
     restart_guard: Option<bool>,
+    /// Only the program's own client has any.
     pub(crate) first_attempts: first_attempts::FirstAttempts,
 }
 
