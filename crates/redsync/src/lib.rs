@@ -152,6 +152,8 @@ mod redsync;
 
 mod lock;
 
+mod jobs;
+
 mod primitives;
 
 mod shutdown;
@@ -161,6 +163,7 @@ mod admin;
 use redsync_proto as protocol;
 
 pub use self::error::{Error, ErrorKind, Lost, NodeError, Operation};
+pub use self::jobs::{Guess, JobCall, JobMemory, Once, OrderRefusal, Ordered, Turn};
 pub use self::lock::fence_check::{FenceCheck, StaleFence};
 pub use self::lock::fenced::MaybeFence;
 pub use self::lock::guard::Guard;
@@ -175,7 +178,6 @@ pub use self::options::LockOptions;
 pub use self::primitives::election::{Election, Leadership};
 pub use self::primitives::guards::{Guards, LostSignals};
 pub use self::primitives::lock_all::LockAll;
-pub use self::primitives::once::{Guess, JobCall, JobMemory, Once, OrderRefusal, Ordered, Turn};
 pub use self::primitives::reentrant::ReentrantMutex;
 pub use self::primitives::semaphore::{Permit, Semaphore};
 pub use self::protocol::{Fence, InvalidOption, LockName, Token};

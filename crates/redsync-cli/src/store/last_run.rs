@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use redsync::JobMemory;
-use redsync_proto::{CopiedRun, MachineCopy};
+use redsync_proto::{LocalRecord, LocalRun};
 
 use crate::store::local_store::LocalStore;
 use crate::store::nodes::Client;
@@ -36,17 +36,17 @@ impl CopyFile {
 
     /// Forgets the last run, whose record an operator has removed. The order that says so may not be stored, or get lost.
     pub(crate) fn forget_run(&self) {
-        let mut copy = MachineCopy::from_bytes(self.load());
+        let mut copy = LocalRecord::from_bytes(self.load());
         copy.run = None;
         self.store(copy.to_bytes());
     }
 
     /// Reads 0.3.0's entry: three little-endian counts of milliseconds, of which the second no longer matters.
-    fn former_run(&self) -> Option<CopiedRun> {
+    fn former_run(&self) -> Option<LocalRun> {
         let bytes = self.table.get(self.former_key.as_ref()?)?;
         let time =
             |index: usize| Duration::from_millis(u64::from_le_bytes(bytes.as_chunks().0[index]));
-        Some(CopiedRun {
+        Some(LocalRun {
             began: time(0),
             called: time(2),
             // It has no number, but no order can be about a run that began later.
@@ -55,7 +55,7 @@ impl CopyFile {
         })
     }
 
-    fn set_former_run(&self, run: Option<CopiedRun>) {
+    fn set_former_run(&self, run: Option<LocalRun>) {
         let Some(key) = &self.former_key else { return };
         let times = run.map(|run| [run.began, run.called, run.called]);
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
@@ -74,7 +74,7 @@ impl JobMemory for CopyFile {
         let [run, order] = self.keys.each_ref().map(|key| self.table.get(key));
         let entries = [run.unwrap_or_default(), order.unwrap_or_default()];
         let mut copy =
-            MachineCopy::from_bytes(std::array::from_fn(|index| entries.as_flattened()[index]));
+            LocalRecord::from_bytes(std::array::from_fn(|index| entries.as_flattened()[index]));
         // 0.3.0 may have made a later run on this machine.
         let (began, retried) = copy.run.map_or_default(|run| (run.began, run.retried));
         if let Some(former) = self
@@ -82,7 +82,7 @@ impl JobMemory for CopyFile {
             .filter(|run| run.began.as_secs() > began.as_secs())
         {
             let retried = retried.max(former.retried);
-            copy.run = Some(CopiedRun { retried, ..former });
+            copy.run = Some(LocalRun { retried, ..former });
         }
         copy.to_bytes()
     }
@@ -90,7 +90,7 @@ impl JobMemory for CopyFile {
     fn store(&self, bytes: [u8; 48]) {
         let (run, order) = (bytes.as_chunks().0[0], bytes.as_chunks().0[1]);
         self.table.set(&self.keys[0], run);
-        self.set_former_run(MachineCopy::from_bytes(bytes).run);
+        self.set_former_run(LocalRecord::from_bytes(bytes).run);
         // Most jobs never get an order, and need no room for one.
         if self.table.get(&self.keys[1]).unwrap_or_default() != order {
             self.table.set(&self.keys[1], order);

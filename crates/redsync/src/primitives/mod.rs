@@ -1,10 +1,7 @@
-//! Provides primitives that are built from locks: `lock_all`, re-entrant mutexes, semaphores, elections, and jobs that
-//! run once in each period.
+//! Provides primitives that are built from locks: `lock_all`, re-entrant mutexes, semaphores and elections.
 
 // The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting
 // them.
-pub(crate) mod once;
-
 pub(crate) mod election;
 mod run;
 

@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
+use crate::jobs::notes::{CRASH_REASON, Note};
+use crate::jobs::orders::StoredOrder;
 use crate::node::Holder;
-use crate::primitives::once::notes::{CRASH_REASON, Note};
-use crate::primitives::once::orders::StoredOrder;
 use crate::protocol::{LockName, ScheduledTime, token_id};
 
 /// What the nodes know about a job with a schedule: the result of

@@ -10,7 +10,7 @@ use crate::engine::broadcast::NodeResult;
 use crate::error::{Error, NodeError};
 use crate::events::RequestKind;
 use crate::node::Claim;
-use crate::protocol::{CopiedRun, Instant, LockName, MachineCopy, token_id};
+use crate::protocol::{Instant, LocalRecord, LocalRun, LockName, token_id};
 
 /// A place on this machine for 48 bytes about one job, for [`Once::memory`](crate::Once::memory).
 ///
@@ -25,9 +25,9 @@ pub trait JobMemory: Debug + Send + Sync + 'static {
 }
 
 impl RunRecords {
-    pub(super) fn load_copy(&self) -> MachineCopy {
+    pub(super) fn load_copy(&self) -> LocalRecord {
         let bytes = self.memory.as_ref().map(|memory| memory.load());
-        bytes.map_or_default(MachineCopy::from_bytes)
+        bytes.map_or_default(LocalRecord::from_bytes)
     }
 
     /// Copies what a call has learnt.
@@ -59,10 +59,9 @@ impl RunRecords {
     }
 
     /// Returns a copy of the record that has made this call skip the job, if that is new and final.
-    async fn seen_run(&self, done: &Done, known: Option<CopiedRun>) -> Option<CopiedRun> {
+    async fn seen_run(&self, done: &Done, known: Option<LocalRun>) -> Option<LocalRun> {
         let (name, id, began) = done.seen.as_ref()?;
-        let is_later =
-            |known: CopiedRun| matches!(self.rule, Rule::Time(_)) && known.began > *began;
+        let is_later = |known: LocalRun| matches!(self.rule, Rule::Time(_)) && known.began > *began;
         if known.is_some_and(|known| known.id == *id || is_later(known)) {
             return None;
         }
@@ -107,7 +106,7 @@ impl RunRecords {
         };
         let run = copied(basis, token_id(claim.token.as_str()), began);
         let called = began;
-        self.change_copy(|copy| copy.run = Some(CopiedRun { called, ..run }));
+        self.change_copy(|copy| copy.run = Some(LocalRun { called, ..run }));
     }
 
     /// Drops the copy of a record that this caller withdraws.
@@ -116,10 +115,10 @@ impl RunRecords {
         self.change_copy(|copy| copy.run = copy.run.filter(|run| run.id != id));
     }
 
-    fn change_copy(&self, change: impl FnOnce(&mut MachineCopy)) {
+    fn change_copy(&self, change: impl FnOnce(&mut LocalRecord)) {
         let Some(memory) = &self.memory else { return };
         let before = memory.load();
-        let mut copy = MachineCopy::from_bytes(before);
+        let mut copy = LocalRecord::from_bytes(before);
         change(&mut copy);
         if copy.to_bytes() != before {
             memory.store(copy.to_bytes());
@@ -127,8 +126,8 @@ impl RunRecords {
     }
 }
 
-fn copied(basis: &Basis, id: u32, began: Duration) -> CopiedRun {
-    CopiedRun {
+fn copied(basis: &Basis, id: u32, began: Duration) -> LocalRun {
+    LocalRun {
         began,
         called: basis.clock,
         retried: basis.order.retried(),

@@ -35,7 +35,7 @@ mod turn;
 // Last, because the reference lists methods in the order of the modules.
 mod call;
 
-mod jobs;
+mod list;
 mod steering;
 
 use std::sync::Arc;

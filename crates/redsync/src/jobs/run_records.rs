@@ -16,7 +16,7 @@ use crate::error::{Error, NodeError, Operation};
 use crate::events;
 use crate::node::{Holder, Look, NodeFault};
 use crate::protocol::{
-    CopiedRun, Instant, InvalidOption, LockName, MachineCopy, Order, Period, RequestTimeout,
+    Instant, InvalidOption, LocalRecord, LocalRun, LockName, Order, Period, RequestTimeout,
     ScheduledTime,
 };
 use crate::wait::TryLimit;
@@ -57,7 +57,7 @@ pub(super) struct Basis {
     pub(super) read_at: Instant,
     pub(super) has_read_order: bool,
     /// The run in the machine's copy, and what becomes of that copy. `None` if no majority has answered.
-    pub(super) copy: Option<(Option<CopiedRun>, MachineCopy)>,
+    pub(super) copy: Option<(Option<LocalRun>, LocalRecord)>,
 }
 
 /// Whether a job is due.

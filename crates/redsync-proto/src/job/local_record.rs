@@ -4,21 +4,21 @@
 
 use core::time::Duration;
 
-use crate::order::{millis, up_to};
+use crate::job::order::{millis, up_to};
 use crate::{Given, Order};
 
 /// A machine's copy of a job's last run, and of what its order calls off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct MachineCopy {
+pub struct LocalRecord {
     /// The last run that the machine has made or seen.
-    pub run: Option<CopiedRun>,
+    pub run: Option<LocalRun>,
     /// Only its pause and its skip are stored.
     pub order: Order,
 }
 
 /// A copy of a run record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CopiedRun {
+pub struct LocalRun {
     /// The scheduled time, or with a period the start of the run.
     pub began: Duration,
     /// The machine's last call, which decides whether a job with a period is called often.
@@ -29,7 +29,7 @@ pub struct CopiedRun {
     pub id: u32,
 }
 
-impl MachineCopy {
+impl LocalRecord {
     /// Returns eight little-endian numbers of 48 bits: four for the run, and four for the order.
     pub fn to_bytes(self) -> [u8; 48] {
         let run = self.run.map_or([0; 4], |run| {
@@ -57,7 +57,7 @@ impl MachineCopy {
         order.pause = given(paused, until);
         order.skip = given(skipped, up_to(time));
         Self {
-            run: run.map(|id| CopiedRun {
+            run: run.map(|id| LocalRun {
                 began: Duration::from_millis(began),
                 called: Duration::from_millis(called),
                 retried,
@@ -90,13 +90,13 @@ mod tests {
         ];
         let bytes = core::array::from_fn(|index| (numbers[index / 6] >> (index % 6 * 8)) as u8);
 
-        let copy = MachineCopy::from_bytes(bytes);
+        let copy = LocalRecord::from_bytes(bytes);
         let run = copy.run.unwrap();
         let times = [run.began, run.called].map(millis);
         assert_eq!((times, run.retried), ([numbers[0], numbers[1]], numbers[2]));
         assert_eq!((run.id, copy.order.end()), (0xabcd_ef12, 1_804_766_400));
         assert_eq!(copy.order.skip, given(numbers[6], up_to(numbers[7])));
         assert_eq!(copy.to_bytes(), bytes);
-        assert_eq!(MachineCopy::from_bytes([0; 48]), MachineCopy::default());
+        assert_eq!(LocalRecord::from_bytes([0; 48]), LocalRecord::default());
     }
 }

@@ -10,7 +10,7 @@ use crate::engine::broadcast::Answers;
 use crate::error::NodeError;
 use crate::node::{Holder, Node, Uptime};
 use crate::protocol::{
-    Decision, JobVerdict, JobVote, LockName, MachineCopy, Occasion, PauseMode, Question, Reading,
+    Decision, JobVerdict, JobVote, LocalRecord, LockName, Occasion, PauseMode, Question, Reading,
     RecordedRun, RunRecord, token_id,
 };
 
@@ -69,7 +69,7 @@ impl RunRecords {
 
         // A run that was not judged stays as it is.
         let run = counted.run.map_or(copy.run, |_| decision.copy.run);
-        let kept = MachineCopy {
+        let kept = LocalRecord {
             run,
             ..decision.copy
         };
@@ -90,7 +90,7 @@ impl RunRecords {
     }
 
     /// Returns the part of `copy` that counts for this call.
-    fn counted(&self, copy: MachineCopy, answers: &[(usize, NodeAnswer)]) -> MachineCopy {
+    fn counted(&self, copy: LocalRecord, answers: &[(usize, NodeAnswer)]) -> LocalRecord {
         // Tests empty their server, and expect the job to run again.
         let is_local = |node: &dyn Node| node.server_run().is_some_and(|run| run.is_local);
         let is_for_tests = || {
@@ -99,10 +99,10 @@ impl RunRecords {
         };
 
         if !self.at_most_once && is_for_tests() {
-            return MachineCopy::default();
+            return LocalRecord::default();
         }
         let run = copy.run.filter(|_| self.runs_if_unknown != Some(true));
-        MachineCopy { run, ..copy }
+        LocalRecord { run, ..copy }
     }
 }
 

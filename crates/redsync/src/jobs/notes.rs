@@ -16,8 +16,8 @@ use crate::engine::Engine;
 use crate::engine::broadcast::NodeResult;
 use crate::error::Error;
 use crate::events::RequestKind;
+use crate::jobs::job_state::JobNotes;
 use crate::node::{Acquired, Claim, Holder, Node, NodeFault, Succession, drawn_token};
-use crate::primitives::once::job_state::JobNotes;
 use crate::protocol::{
     Expiry, Instant, InvalidOption, LockName, OwnerLabel, Payload, ScheduledTime, Token, token_id,
 };

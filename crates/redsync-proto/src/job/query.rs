@@ -6,8 +6,8 @@
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::order::millis;
-use crate::{CopiedRun, JobVote, KnownRun, MachineCopy, Order, Period, Quorum};
+use crate::job::order::millis;
+use crate::{JobVote, KnownRun, LocalRecord, LocalRun, Order, Period, Quorum};
 use crate::{ScheduledTime, Uptime};
 
 /// What a call asks the nodes.
@@ -82,7 +82,7 @@ pub struct Decision {
     /// The order, as the nodes and the machine know it together.
     pub order: Order,
     /// What the machine keeps of its copy.
-    pub copy: MachineCopy,
+    pub copy: LocalRecord,
 }
 
 /// Whether a run is due.
@@ -93,7 +93,7 @@ pub enum JobVerdict {
     /// The reading with this index has a record of it.
     Ran(usize, RunRecord),
     /// Only the machine remembers that it has taken place.
-    Remembered(CopiedRun),
+    Remembered(LocalRun),
     /// An order has called it off.
     CalledOff {
         /// True if only the machine remembers that order.
@@ -107,7 +107,7 @@ impl Question {
     /// Decides from the `readings` of the nodes that have answered, and from the machine's `copy`.
     ///
     /// Only a majority is sure to have the order. So with fewer readings, wait for more while any can come.
-    pub fn decide(&self, readings: &[Reading], copy: MachineCopy) -> Decision {
+    pub fn decide(&self, readings: &[Reading], copy: LocalRecord) -> Decision {
         let clock = median(readings.iter().map(|reading| reading.clock));
         let orders = readings.iter().map(|reading| reading.order);
         let on_nodes = orders.fold(Order::default(), Order::merge);
@@ -128,7 +128,7 @@ impl Question {
             readings.iter().map(|it| self.vote(it, &order)).unzip();
         let ran = votes.iter().position(|vote| *vote == Some(JobVote::Ran));
         let cast: Vec<_> = votes.iter().flatten().copied().collect();
-        let is_lost = |run: &CopiedRun| !records.iter().flatten().any(|it| it.id == run.id);
+        let is_lost = |run: &LocalRun| !records.iter().flatten().any(|it| it.id == run.id);
 
         let verdict = if let Some((index, record)) = ran.and_then(|it| Some((it, records[it]?))) {
             JobVerdict::Ran(index, record)
@@ -204,7 +204,7 @@ impl Question {
     }
 
     /// Applies the rule for records to a copy.
-    fn is_done(&self, run: &CopiedRun, clock: Duration) -> bool {
+    fn is_done(&self, run: &LocalRun, clock: Duration) -> bool {
         match self.occasion {
             Occasion::Time(time) => time.time <= run.began.as_secs(),
             Occasion::Period { period, waited, .. } => {
@@ -219,8 +219,8 @@ impl Question {
 
     /// SAFETY RULE (protocol §12): a copy from a clock that was ahead does not count. It would stop
     /// the job until that time, and no order could outvote it.
-    fn without_future(&self, copy: MachineCopy, clock: Duration, on_nodes: &Order) -> MachineCopy {
-        let MachineCopy { run, mut order } = copy;
+    fn without_future(&self, copy: LocalRecord, clock: Duration, on_nodes: &Order) -> LocalRecord {
+        let LocalRecord { run, mut order } = copy;
         let lead = match self.occasion {
             Occasion::Time(_) => ScheduledTime::TOLERANCE,
             Occasion::Period { period, .. } => period.third().min(ScheduledTime::TOLERANCE),
@@ -230,7 +230,7 @@ impl Question {
         order.pause = order.pause.filter(|pause| pause.number <= latest);
         order.skip = order.skip.filter(|skip| skip.number <= latest);
         let run = run.filter(|run| run.began <= clock + lead && run.retried <= latest);
-        MachineCopy { run, order }
+        LocalRecord { run, order }
     }
 }
 
@@ -260,7 +260,7 @@ mod tests {
         // The run began at hour 0, and this call comes at hour 23.
         let is_done = [0, 9, 22].map(|last_call| {
             let called = Duration::from_hours(last_call);
-            let run = CopiedRun {
+            let run = LocalRun {
                 began: Duration::ZERO,
                 called,
                 retried: 0,

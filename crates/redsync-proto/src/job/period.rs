@@ -16,7 +16,7 @@ use alloc::vec::Vec;
 use core::fmt::Display;
 use core::time::Duration;
 
-use super::{InvalidOption, LockName, Quorum, Uptime};
+use crate::{InvalidOption, LockName, Quorum, Uptime};
 
 /// How often a job runs: whole seconds, from 1 s to 1,000 days.
 ///
