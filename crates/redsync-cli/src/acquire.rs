@@ -1,5 +1,5 @@
 //! Takes a lock for a subcommand. The library does the waiting. Beside it, this module shows the
-//! `progress`, and cancels the wait on a signal.
+//! `progress`.
 
 mod pause;
 mod progress;
@@ -21,7 +21,6 @@ use tokio::time::{sleep, timeout};
 use crate::cli::{AcquireArgs, RunArgs};
 use crate::exit::Exit;
 use crate::nesting;
-use crate::process::signals::Signals;
 use crate::report::{Failure, Report};
 use crate::show::fence;
 use crate::show::slots::{HOLDS_THE_NAME, plain_holder};
@@ -80,17 +79,16 @@ impl AcquireArgs {
     }
 }
 
-/// Takes the lock, and waits for it as the arguments say. A signal ends the wait at once.
-/// Background tasks then leave the queue and release leases; `dispatch` waits for them.
+/// Takes the lock, and waits for it as the arguments say. If a signal makes the caller drop this future,
+/// background tasks leave the queue and release leases; `dispatch` waits for them.
 pub(crate) async fn acquire(
     client: &Client,
     name: &str,
     args: &AcquireArgs,
     policy: HoldPolicy,
-    signals: &mut Signals,
     report: &Report,
 ) -> Result<Guard, Failure> {
-    let wait = Waiting::begin(client, vec![name], args, policy, signals).await?;
+    let wait = Waiting::begin(client, vec![name], args, policy).await?;
 
     let lock = client.redsync.rw_mutex(name);
     let mutex = if args.shared {
@@ -108,7 +106,7 @@ pub(crate) async fn acquire(
             mutex.fenced().lock().await.map(Guard::from)
         }
     };
-    wait.complete(locking, signals, report).await
+    wait.complete(locking, report).await
 }
 
 /// Takes all locks called `names`, as [`acquire`] takes one.
@@ -117,10 +115,9 @@ pub(crate) async fn acquire_all(
     names: Vec<&str>,
     args: &AcquireArgs,
     policy: HoldPolicy,
-    signals: &mut Signals,
     report: &Report,
 ) -> Result<Guards, Failure> {
-    let wait = Waiting::begin(client, names, args, policy, signals).await?;
+    let wait = Waiting::begin(client, names, args, policy).await?;
 
     let locks = client.redsync.lock_all(&wait.names).with(wait.options()?);
 
@@ -132,7 +129,7 @@ pub(crate) async fn acquire_all(
             locks.fenced().lock().await.map(Guards::from)
         }
     };
-    wait.complete(locking, signals, report).await
+    wait.complete(locking, report).await
 }
 
 /// Takes as many of the `slots` of a semaphore as the command needs.
@@ -141,7 +138,6 @@ pub(crate) async fn acquire_slots(
     run: &RunArgs,
     slots: u32,
     policy: HoldPolicy,
-    signals: &mut Signals,
     report: &Report,
 ) -> Result<Guards, Failure> {
     let name = run.name.as_str();
@@ -150,14 +146,12 @@ pub(crate) async fn acquire_slots(
 
     // A wait with a limit cannot deadlock.
     if !args.has_wait_limit() {
-        signals
-            .or_signal(nesting::refuse_full(client, name, (slots, permits)))
-            .await?;
+        nesting::refuse_full(client, name, (slots, permits)).await?;
     }
 
     let wait = Waiting {
         slots: Some(slots),
-        ..Waiting::begin(client, vec![name], args, policy, signals).await?
+        ..Waiting::begin(client, vec![name], args, policy).await?
     };
 
     let semaphore = client.redsync.semaphore(name, slots).with(wait.options()?);
@@ -177,7 +171,7 @@ pub(crate) async fn acquire_slots(
         }
     };
 
-    let failure = match wait.complete(acquiring, signals, report).await {
+    let failure = match wait.complete(acquiring, report).await {
         // Only waiters take the lock `name`, so its holder cannot be why a single attempt failed.
         Err(failure)
             if matches!(failure.exit, Exit::Taken | Exit::Conflict(_))
@@ -330,7 +324,6 @@ impl<'a> Waiting<'a> {
         mut names: Vec<&'a str>,
         args: &'a AcquireArgs,
         policy: HoldPolicy,
-        signals: &mut Signals,
     ) -> Result<Self, Failure> {
         names.sort_unstable();
         names.dedup();
@@ -338,9 +331,7 @@ impl<'a> Waiting<'a> {
         // A wait with a limit cannot deadlock.
         if !args.has_wait_limit() {
             for name in &names {
-                signals
-                    .or_signal(nesting::refuse_deadlock(client, name))
-                    .await?;
+                nesting::refuse_deadlock(client, name).await?;
             }
         }
 
@@ -447,31 +438,27 @@ impl<'a> Waiting<'a> {
     async fn complete<T>(
         &self,
         locking: impl AsyncFn(Wait) -> Result<T, Error>,
-        signals: &mut Signals,
         report: &Report,
     ) -> Result<T, Failure> {
         let began = Instant::now();
-        let locked = async {
-            let mut outcome = tokio::select! {
-                biased;
-                outcome = self.outlast_pauses(locking) => outcome,
-                never = self.warn_of_foreign_key(report) => never,
-                never = self.show_progress(report) => never,
-            };
-
-            if !matches!(&outcome, Err(error) if error.kind() != ErrorKind::Taken) {
-                self.client.places.record();
-            }
-            match &mut outcome {
-                Ok(_) => self.forget_foreign_keys(report),
-                Err(error) => {
-                    self.look_up_time_left(error, report).await;
-                    self.warn_if_refused_by_foreign_key(error, report);
-                }
-            }
-            outcome.map_err(|error| explain_refusal(error, self, began))
+        let mut outcome = tokio::select! {
+            biased;
+            outcome = self.outlast_pauses(locking) => outcome,
+            never = self.warn_of_foreign_key(report) => never,
+            never = self.show_progress(report) => never,
         };
-        signals.or_signal(locked).await
+
+        if !matches!(&outcome, Err(error) if error.kind() != ErrorKind::Taken) {
+            self.client.places.record();
+        }
+        match &mut outcome {
+            Ok(_) => self.forget_foreign_keys(report),
+            Err(error) => {
+                self.look_up_time_left(error, report).await;
+                self.warn_if_refused_by_foreign_key(error, report);
+            }
+        }
+        outcome.map_err(|error| explain_refusal(error, self, began))
     }
 
     /// Inspects the lock that the client waits for: the first one that it does not hold yet.

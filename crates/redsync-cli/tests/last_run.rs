@@ -19,7 +19,9 @@ fn pay(machine: &Machine, cadence: [&str; 2]) {
 }
 
 fn remove_record(machine: &Machine, server: &RedisServer) {
-    let is_record = |key: &String| key.starts_with("job:done:") && key.ends_with(char::is_numeric);
+    let is_record = |key: &String| {
+        key.starts_with("job:done:") && !key.contains("order") && key.ends_with(char::is_numeric)
+    };
     let record = server.keys().into_iter().find(is_record).unwrap();
     machine
         .redsync(["unlock", "--force", "--yes", &record])

@@ -2,7 +2,7 @@
 
 use redsync_testkit::RedisServer;
 
-use crate::support::{Machine, Outcome};
+use crate::support::{Machine, Outcome, finish};
 
 /// Its next time is in 2032.
 const RARELY: &str = "TZ=UTC 0 0 29 2 */7";
@@ -124,4 +124,142 @@ fn a_user_who_may_not_read_the_order_runs_the_job_and_is_told() {
         .exits(0);
     let doctor = machine.redsync(["doctor", "--node", &url]);
     doctor.stdout_has("ACL SETUSER ann '~job:done:*'");
+}
+
+#[test]
+fn a_failed_payment_that_the_server_has_lost_is_unknown_until_a_retry() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let pay = || {
+        machine.redsync([
+            "once",
+            "--at-most-once",
+            "--schedule",
+            RARELY,
+            "job",
+            "echo",
+            "paid",
+        ])
+    };
+    once(&machine, &["--at-most-once"], "job", "exit 3").exits(3);
+    server.command(&["FLUSHALL"]);
+
+    pay().stdout_is("");
+
+    let listed = machine.redsync(["jobs", "--check", "--json"]);
+    listed.exits(1);
+    assert_eq!(listed.json()["jobs"][0]["state"], "unknown");
+    machine
+        .redsync(["jobs", "--prometheus"])
+        .stdout_has("{name=\"job\"} 1078012800\n");
+    machine.redsync(["jobs", "--retry", "job"]).exits(0);
+    pay().stdout_is("paid\n");
+    machine.redsync(["jobs", "--check"]).exits(0);
+}
+
+#[test]
+fn the_machine_that_gives_a_pause_remembers_it_and_its_end() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let pay = || {
+        machine.redsync([
+            "once",
+            "--at-most-once",
+            "--unknown",
+            "run",
+            "--every",
+            "1d",
+            "job",
+            "echo",
+            "paid",
+        ])
+    };
+    pay().exits(0);
+
+    machine
+        .redsync(["jobs", "--pause", "job", "--for", "3d"])
+        .exits(0);
+    server.command(&["FLUSHALL"]);
+    pay().stderr_has("remembers that it is paused");
+
+    machine.redsync(["jobs", "--resume", "job"]).exits(0);
+    pay().stdout_is("paid\n");
+}
+
+#[test]
+fn a_resumption_names_what_it_has_ended() {
+    let machine = Machine::new();
+    once(&machine, &[], "job", "true").exits(0);
+    machine.redsync(["jobs", "--skip", "job"]).exits(0);
+    machine
+        .redsync(["jobs", "--pause", "job", "--for", "1d"])
+        .exits(0);
+
+    let [first, second] = [(); 2].map(|()| machine.redsync(["jobs", "--resume", "job"]));
+
+    first.stdout_has("its pause until");
+    first.stdout_lacks("skip");
+    second.stdout_has("the skip of its run for 2032-02-29T00:00:00Z is taken back");
+}
+
+#[test]
+fn an_order_for_a_pattern_fails_but_not_one_for_a_name_with_brackets() {
+    let machine = Machine::new();
+    once(&machine, &[], "report-a", "exit 3").exits(3);
+
+    for order in ["--retry", "--resume"] {
+        for pattern in ["report-*", "report-[ab]", "other-*"] {
+            let refused = machine.redsync(["jobs", order, pattern]);
+            refused.exits(1);
+            refused.stderr_has("only the list takes a pattern");
+        }
+        machine.redsync(["jobs", order, "send[eu]"]).exits(0);
+    }
+    machine
+        .redsync(["jobs", "--pause", "send[eu]", "--for", "1d"])
+        .exits(1);
+}
+
+#[test]
+fn without_scan_only_the_retry_of_a_job_with_a_period_fails() {
+    let server = RedisServer::start();
+    server.command(&["ACL", "SETUSER", "default", "-scan"]);
+    let machine = Machine::with_nodes([&server]);
+    machine
+        .redsync(["once", "--every", "1d", "sweep", "true"])
+        .exits(0);
+    once(&machine, &[], "job", "exit 3").exits(3);
+
+    let refused = machine.redsync(["jobs", "--retry", "sweep"]);
+
+    refused.exits(1);
+    refused.stderr_has("SCAN");
+    machine.redsync(["jobs", "--retry", "job"]).exits(0);
+    machine.redsync(["jobs", "--resume", "sweep"]).exits(0);
+}
+
+#[test]
+fn status_shows_no_run_that_a_retry_has_voided() {
+    let machine = Machine::new();
+    once(&machine, &["--at-most-once"], "job", "exit 3").exits(3);
+    let last_run = || machine.redsync(["status", "--json", "job"]).json()["last_run"].clone();
+    assert!(!last_run().is_null());
+
+    machine.redsync(["jobs", "--retry", "job"]).exits(0);
+
+    assert!(last_run().is_null());
+}
+
+#[test]
+fn an_order_goes_by_the_time_zone_of_the_jobs_callers() {
+    let machine = Machine::new();
+    // The first of these times is in winter, and the second in summer.
+    let mut call = machine.command(["once", "--schedule", "0 12 1 2,8 *", "job", "true"]);
+    finish(call.env("TZ", "Europe/Berlin")).exits(0);
+
+    let mut skip = machine.command(["jobs", "--skip", "job", "--json"]);
+    let ordered = finish(skip.env("TZ", "UTC")).json();
+
+    let hour = |member: &str| ordered[member].as_u64().unwrap() % 86_400 / 3_600;
+    assert_eq!(hour("scheduled") + hour("next"), 11 + 10);
 }

@@ -63,6 +63,7 @@ mod jobs {
     mod once;
     mod orders;
     mod schedules;
+    mod statements;
     mod unstarted;
 }
 

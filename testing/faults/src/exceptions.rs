@@ -25,9 +25,9 @@ exceptions! {
     CALLS_IN_FLIGHT_HAVE_OLD_FENCES: "docs/reference/limits.md", "a call that was acquiring the lock when the data was lost";
     HOLDS_NEED_THE_NODES: "crates/redsync/src/options.rs", "If the nodes cannot be reached";
     OLDER_REQUESTS_CUT_HOLDS: "crates/redsync/src/options.rs", "or if they apply an older request";
-    JOBS_REREAD_THEIR_RECORDS: "crates/redsync/src/jobs/mod.rs", "retries that for up to one expiry";
+    JOBS_REREAD_THEIR_RECORDS: "crates/redsync/src/jobs/once.rs", "retries that for up to one expiry";
     SOME_WAITERS_GET_NO_OFFERS: "crates/redsync/src/primitives/semaphore.rs", "waiters are admitted one at a time";
-    JOBS_HAVE_NO_MINIMUM_HOLD: "crates/redsync/src/jobs/mod.rs", "does nothing here";
+    JOBS_HAVE_NO_MINIMUM_HOLD: "crates/redsync/src/jobs/once.rs", "does nothing here";
     A_BARE_MAJORITY_HAS_NO_RESERVE: "docs/reference/limits.md", "A contended lock may be granted by a bare majority";
     LEFTOVER_LEASES_EXPIRE_FIRST: "docs/reference/limits.md", "the holder must first wait for that key to expire";
     LATE_CALLS_GET_LESS_TIME: "crates/redsync/src/lock/mutex.rs", "If the call is polled late, the guard has less time left";

@@ -25,7 +25,7 @@ exceptions! {
     FORCING_GOES_UNNOTICED: "crates/redsync/src/admin/force.rs",
         "A holder notices nothing if it does not renew its lock, or if it is so near",
         |case| matches!(case.option, LockOption::NoRenew | LockOption::MaxHold);
-    JOBS_HAVE_NO_MINIMUM_HOLD: "crates/redsync/src/jobs/mod.rs",
+    JOBS_HAVE_NO_MINIMUM_HOLD: "crates/redsync/src/jobs/once.rs",
         "does nothing here",
         |case| case.kind == Kind::Once;
     UNLOCK_GIVES_UP_IN_AN_OUTAGE: "crates/redsync/src/lock/guard.rs",

@@ -2,7 +2,8 @@
 //!
 //! Two callers want one scheduled time from a primary with one replica, and a third runs the job again if it can.
 //! A request takes effect at once, or it times out and arrives at any later time, or never. The lock is taken to
-//! be exclusive, which other models check. The second caller may adopt a record that it finds, as 0.3.0 does.
+//! be exclusive, which other models check. The second caller may adopt a record that it finds, as a
+//! holder does that restores its own.
 
 use std::mem;
 
@@ -517,11 +518,12 @@ impl Model for EarlyRecord {
             It::sometimes("an unlisted replica repeats the job", |_, it| {
                 it.repeats(Some(Limit::UnlistedReplica))
             }),
-            It::sometimes("a late removal repeats the job of 0.3.0", |_, it| {
-                it.repeats(Some(Limit::AdoptedRecordRemoved))
-            }),
             It::sometimes(
-                "0.3.0 adopts a revived record, and the job repeats",
+                "a late removal repeats the job of an adopted record",
+                |_, it| it.repeats(Some(Limit::AdoptedRecordRemoved)),
+            ),
+            It::sometimes(
+                "a caller adopts a revived record, and the job repeats",
                 |_, it| it.repeats(Some(Limit::RevivedRecordAdopted)),
             ),
             It::sometimes("a write after the lock has ended remains", |_, it| {

@@ -364,7 +364,7 @@ rules! {
     FormerHoldersRemoveToo, "removal-needs-the-lock", in "early-record",
         "without the lock, a caller removes a record that was stored under it", "it removes nothing";
     LateWritesAreLeft, "late-write-removed", in "early-record",
-        "it removes no other, which 0.3.0 may have adopted", "it removes all its records";
+        "it removes no other, which another caller may have adopted", "it removes all its records";
     RecordedJobsStartWhileHeld, "late-recorded-start", in "early-record",
         "a recorded job starts while its caller holds the lock", "it may start after the lock was lost";
     RecordsArePutBackAtOnce, "record-put-back-late", in "early-record",

@@ -230,7 +230,11 @@ impl Schedule {
             }
             _ => {}
         }
-        call.vote(read.runs, clock, uptime, self.at_most_once)
+        // The library's `Timeline` finds the same obstacle in the records of all nodes together.
+        match ScheduledTime::latest(read.runs) {
+            Some((_, last)) if last.covers(call) => Some(JobVote::Ran),
+            _ => call.vote(clock, uptime, self.at_most_once),
+        }
     }
 
     /// Applies the next request of `caller` on `node`.

@@ -61,8 +61,8 @@ pub(crate) enum Command {
     /// List scheduled jobs, or retry, skip or pause one
     ///
     /// A job is failed if an attempt failed or crashed, and none has succeeded since. It is overdue
-    /// if it has not started within --grace of its scheduled time. Failed and overdue jobs are
-    /// listed first.
+    /// if it has not started within --grace of its scheduled time. It is unknown if the nodes have
+    /// lost the outcome of its last time. Such jobs are listed first.
     ///
     /// The list includes jobs from `once --schedule` and from the library, but not from `once
     /// --every`. A job disappears if the nodes lose their data, or 30 days after it was next due. A

@@ -49,7 +49,7 @@ pub(crate) async fn hold(
                                    acquired lock {}", quoted(name));
             return Err(Failure::new(Exit::Failure, "stdin_closed", message));
         }
-        guard = acquire(client, name, &args.acquire, policy, signals, report) => guard?,
+        guard = signals.or_signal(acquire(client, name, &args.acquire, policy, report)) => guard?,
     };
 
     let lease = guard.lease();

@@ -9,7 +9,7 @@ use redsync_proto::words::quoted;
 use serde_json::{Value, json};
 
 use super::ls::report_omissions;
-use super::orders::{Wish, order};
+use super::orders::{action_in, order};
 use crate::cli::JobsArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report, print};
@@ -24,8 +24,8 @@ pub(crate) async fn jobs(
     if let Some(name) = &args.forget {
         return forget(client, name, report).await;
     }
-    if let Some((wish, name)) = Wish::of(args) {
-        return order(client, wish, name, report).await;
+    if let Some((action, name)) = action_in(args) {
+        return order(client, action, name, report).await;
     }
 
     let Matches {

@@ -43,7 +43,8 @@ pub(crate) async fn lead(
     loop {
         // A candidate may wait for months, so the progress stays out of logs.
         let progress = report.if_interactive();
-        let campaign = acquire(client, &run.name, &run.acquire, policy, signals, &progress);
+        let campaign = acquire(client, &run.name, &run.acquire, policy, &progress);
+        let campaign = signals.or_signal(campaign);
         let guard = match stop_requests.obey_during(campaign).await {
             // A candidate keeps campaigning through an outage of the nodes.
             Err(failure) if failure.exit == Exit::NoQuorum && !args.once => {

@@ -26,15 +26,14 @@ pub(crate) async fn lock(
     report: &Report,
 ) -> Result<Exit, Failure> {
     refuse_closed_stdout()?;
-    let guard = acquire(
+    let locking = acquire(
         client,
         &args.name,
         &args.acquire,
         HoldPolicy::UntilExpiry,
-        signals,
         report,
-    )
-    .await?;
+    );
+    let guard = signals.or_signal(locking).await?;
 
     // Printed first, because the lock cannot be released without this line.
     let lease = guard.lease();

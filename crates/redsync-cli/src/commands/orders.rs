@@ -1,8 +1,10 @@
 //! `jobs --retry`, `--skip`, `--pause` and `--resume`: gives a job an order, and says what follows from it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use redsync::{OrderRefusal, Ordered};
+use redsync::{JobMemory, OrderRefusal, Ordered};
+use redsync_proto::Action;
 use redsync_proto::words::shell::for_shell;
 use redsync_proto::words::{in_words, quoted};
 use serde_json::json;
@@ -11,63 +13,49 @@ use crate::cli::JobsArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
 use crate::show::time::{moment, now_in_millis};
+use crate::store::last_run::CopyFile;
 use crate::store::nodes::Client;
 
-/// What an operator asks for.
-#[derive(Clone, Copy)]
-pub(super) enum Wish {
-    Retry,
-    Skip,
-    Pause(Duration),
-    Resume,
+/// Returns the action that `args` ask for, with the name of its job.
+pub(super) fn action_in(args: &JobsArgs) -> Option<(Action, &str)> {
+    let actions = [
+        (Action::Retry, &args.retry),
+        (Action::Skip, &args.skip),
+        (Action::Pause(args.length.unwrap_or_default()), &args.pause),
+        (Action::Resume, &args.resume),
+    ];
+    (actions.into_iter()).find_map(|(action, name)| Some((action, name.as_deref()?)))
 }
 
-impl Wish {
-    /// Returns the wish in `args`, with the name of its job.
-    pub(super) fn of(args: &JobsArgs) -> Option<(Self, &str)> {
-        let wishes = [
-            (Self::Retry, &args.retry),
-            (Self::Skip, &args.skip),
-            (Self::Pause(args.length.unwrap_or_default()), &args.pause),
-            (Self::Resume, &args.resume),
-        ];
-        (wishes.into_iter()).find_map(|(wish, name)| Some((wish, name.as_deref()?)))
-    }
+/// Returns the command that performs `action` for the job `name`.
+pub(super) fn command_for(action: Action, client: &Client, name: &str) -> String {
+    let option = |option: &str, value: &str| {
+        let separator = if value.starts_with('-') { '=' } else { ' ' };
+        format!(" --{option}{separator}{}", for_shell(value))
+    };
+    let prefix = (!client.prefix.is_empty()).then(|| option("prefix", &client.prefix));
+    let (order, prefix) = (option(name_of(action), name), prefix.unwrap_or_default());
+    format!("`redsync jobs{order}{prefix}`{}", client.same_nodes())
+}
 
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Retry => "retry",
-            Self::Skip => "skip",
-            Self::Pause(_) => "pause",
-            Self::Resume => "resume",
-        }
-    }
-
-    /// Returns the command that gives this order for the job `name`.
-    pub(super) fn command(self, client: &Client, name: &str) -> String {
-        let option = |option: &str, value: &str| {
-            let separator = if value.starts_with('-') { '=' } else { ' ' };
-            format!(" --{option}{separator}{}", for_shell(value))
-        };
-        let prefix = (!client.prefix.is_empty()).then(|| option("prefix", &client.prefix));
-        let (order, prefix) = (option(self.name(), name), prefix.unwrap_or_default());
-        format!("`redsync jobs{order}{prefix}`{}", client.same_nodes())
+const fn name_of(action: Action) -> &'static str {
+    match action {
+        Action::Retry => "retry",
+        Action::Skip => "skip",
+        Action::Pause(_) => "pause",
+        Action::Resume => "resume",
     }
 }
 
 pub(super) async fn order(
     client: &Client,
-    wish: Wish,
+    action: Action,
     name: &str,
     report: &Report,
 ) -> Result<Exit, Failure> {
-    let redsync = &client.redsync;
-    let ordered = match wish {
-        Wish::Retry => redsync.retry_job(name).await?,
-        Wish::Skip => redsync.skip_job(name).await?,
-        Wish::Pause(length) => redsync.pause_job(name, length).await?,
-        Wish::Resume => Ok(redsync.resume_job(name).await?),
-    };
+    let memory =
+        |period| Some(Arc::new(CopyFile::open(client, name, period)?) as Arc<dyn JobMemory>);
+    let ordered = client.redsync.control_job(name, action, memory).await?;
     let ordered = ordered.map_err(|refusal| explain(refusal, client, name))?;
 
     if ordered.next.is_none() {
@@ -79,22 +67,24 @@ pub(super) async fn order(
         report.warning("no_job", &message);
     }
     if report.json || !report.quiet {
-        report.result(describe(wish, name, &ordered), || {
+        report.result(describe(action, name, &ordered), || {
             let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
             json!({
                 "name": name,
-                "order": wish.name(),
+                "order": name_of(action),
                 "scheduled": seconds(ordered.scheduled),
                 "paused_until": seconds(ordered.paused_until),
                 "next": seconds(ordered.next),
                 "is_due": ordered.is_due,
+                "ended_pause": seconds(ordered.ended_pause),
+                "ended_skip": seconds(ordered.ended_skip),
             })
         })?;
     }
     Ok(Exit::Success)
 }
 
-fn describe(wish: Wish, name: &str, ordered: &Ordered) -> String {
+fn describe(action: Action, name: &str, ordered: &Ordered) -> String {
     let name = quoted(name);
     let run = match ordered.scheduled {
         Some(time) => format!("the run of {name} for {}", moment(time)),
@@ -102,23 +92,23 @@ fn describe(wish: Wish, name: &str, ordered: &Ordered) -> String {
     };
     let pause = (ordered.paused_until).map(|until| format!("is paused until {}", moment(until)));
 
-    let mut parts = vec![match (wish, &pause) {
+    let mut parts = vec![match (action, &pause) {
         _ if ordered.next.is_none() => {
             format!("the order is stored, in case a machine remembers a job {name}")
         }
-        (Wish::Retry, _) if ordered.is_due && ordered.scheduled.is_none() => {
+        (Action::Retry, _) if ordered.is_due && ordered.scheduled.is_none() => {
             format!("job {name} is due")
         }
-        (Wish::Retry, _) if ordered.is_due => format!("{run} is due again"),
-        (Wish::Retry, _) => format!("{run} no longer counts, but the job is not due"),
-        (Wish::Skip, _) => format!("{run} is skipped"),
-        (Wish::Pause(_), Some(pause)) => format!("job {name} {pause}"),
-        (Wish::Pause(_) | Wish::Resume, _) => format!("job {name} is not paused"),
+        (Action::Retry, _) if ordered.is_due => format!("{run} is due again"),
+        (Action::Retry, _) => format!("{run} no longer counts, but the job is not due"),
+        (Action::Skip, _) => format!("{run} is skipped"),
+        (Action::Pause(_), Some(pause)) => format!("job {name} {pause}"),
+        (Action::Pause(_) | Action::Resume, _) => format!("job {name} is not paused"),
     }];
-    if let (Wish::Retry | Wish::Skip, Some(pause)) = (wish, pause) {
+    if let (Action::Retry | Action::Skip, Some(pause)) = (action, pause) {
         parts.push(format!("otherwise the job {pause}"));
     }
-    if ordered.is_running && matches!(wish, Wish::Skip | Wish::Pause(_)) {
+    if ordered.is_running && matches!(action, Action::Skip | Action::Pause(_)) {
         parts.push("it is running now, and redsync does not stop that".to_owned());
     }
 
@@ -131,10 +121,20 @@ fn describe(wish: Wish, name: &str, ordered: &Ordered) -> String {
             in_words(next.saturating_sub(now))
         ),
     }));
+    if let Some(until) = ordered.ended_pause {
+        parts.push(format!("its pause until {} has ended", moment(until)));
+    }
+    if let Some(time) = ordered.ended_skip {
+        parts.push(format!(
+            "the skip of its run for {} is taken back",
+            moment(time)
+        ));
+    }
     parts.join("; ")
 }
 
 fn explain(refusal: OrderRefusal, client: &Client, name: &str) -> Failure {
+    let is_pattern = name.contains(['*', '?', '[']);
     let name = quoted(name);
     let failure = |kind, message: String| Failure::new(Exit::Failure, kind, message);
     match refusal {
@@ -150,6 +150,15 @@ fn explain(refusal: OrderRefusal, client: &Client, name: &str) -> Failure {
             failure("succeeded", format!("the last run of {name} has succeeded"))
                 .with_fix("to do its work once more, use `redsync run` with the same name")
         }
+        OrderRefusal::CannotScan => {
+            let cause = format!(
+                "no job with --schedule is called {name}, and the nodes refuse SCAN, which it takes to find one with --every"
+            );
+            failure("no_scan", cause)
+                .with_fix("check the name, or use a user and an address that allow SCAN")
+        }
+        _ if is_pattern => failure("no_job", format!("there is no job {name}"))
+            .with_fix("name each job, because only the list takes a pattern"),
         _ => client.with_location(failure("no_job", format!("there is no job {name}"))),
     }
 }

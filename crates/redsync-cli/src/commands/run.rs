@@ -187,17 +187,17 @@ async fn lock(
         at_least: args.at_least,
         at_most: args.max_hold,
     };
-    let mut locking = pin!(async {
+    let mut locking = pin!(signals.or_signal(async {
         match args.slots {
-            Some(slots) => acquire_slots(client, args, slots, policy, signals, report).await,
+            Some(slots) => acquire_slots(client, args, slots, policy, report).await,
             None if args.and.is_empty() => {
-                acquire(client, &args.name, &args.acquire, policy, signals, report)
+                acquire(client, &args.name, &args.acquire, policy, report)
                     .await
                     .map(Guards::from)
             }
-            None => acquire_all(client, args.names(), &args.acquire, policy, signals, report).await,
+            None => acquire_all(client, args.names(), &args.acquire, policy, report).await,
         }
-    });
+    }));
 
     // Poll once, so that the first request is under way before the watchdog starts.
     let early = match poll_fn(|context| Poll::Ready(locking.as_mut().poll(context))).await {

@@ -376,7 +376,7 @@ const JOBS: Topic = Topic {
     situation: Some("after `redsync once` has run the job \"report\""),
     examples: &[
         Example {
-            purpose: "In a monitor, fail if the job is failed, overdue or missing.",
+            purpose: "In a monitor, fail if the job is failed, overdue, unknown or missing.",
             script: "redsync jobs --check report",
         },
         Example {
@@ -393,7 +393,7 @@ const JOBS: Topic = Topic {
         ),
         (
             "1",
-            "With --check, a job is failed, overdue or missing. Otherwise an error.",
+            "With --check, a job is failed, overdue, unknown or missing. Otherwise an error.",
         ),
         codes::USAGE,
         ("69", "Too few nodes responded."),

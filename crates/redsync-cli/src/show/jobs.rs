@@ -16,7 +16,7 @@ pub(crate) const fn urgency(state: JobState) -> u8 {
     match state {
         JobState::Ok => 3,
         JobState::Running | JobState::Paused => 2,
-        JobState::Overdue => 1,
+        JobState::Overdue | JobState::Unknown => 1,
         _ => 0,
     }
 }
@@ -235,6 +235,7 @@ const fn state_name(state: JobState) -> &'static str {
         JobState::Running => "running",
         JobState::Paused => "paused",
         JobState::Overdue => "overdue",
+        JobState::Unknown => "unknown",
         _ => "failed",
     }
 }

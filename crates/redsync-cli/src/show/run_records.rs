@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use redsync::inspect::{Holder, Inspection, ListedLock, Search, TimeLeft, is_job_note};
+use redsync::inspect::{Holder, Inspection, ListedLock, Search, TimeLeft};
 use redsync_proto::words::in_words;
-use redsync_proto::{LockName, Order, Period, ScheduledTime};
+use redsync_proto::{EntryKind, InvalidOption, LockName, Order, Period, ScheduledTime, token_id};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -25,28 +25,21 @@ pub(crate) struct ScheduledRun {
 }
 
 impl ScheduledRun {
-    /// Returns the records of `job`, the latest last. Skips nodes that fail.
+    /// Returns the records of `job` that no retry has voided, the latest last. Skips nodes that fail.
     pub(crate) async fn all(client: &Client, job: &str) -> Vec<Self> {
-        let names = LockName::new(job).and_then(|job| ScheduledTime::names(&job));
-        let inspections = join_all(
-            names
-                .into_iter()
-                .flatten()
-                .map(async |name| (client.redsync.inspect(&name).await, name)),
-        );
-
         let mut runs = Vec::new();
-        for (inspection, name) in inspections.await {
-            let nodes = inspection.iter().flat_map(Inspection::nodes);
-            for holder in nodes.filter_map(|node| node.answer.as_ref().ok()?.as_ref()) {
-                if let Some(scheduled) = holder.payload().and_then(ScheduledTime::in_payload) {
-                    runs.push(Self {
-                        name: name.clone(),
-                        holder: holder.clone(),
-                        scheduled,
-                    });
-                }
+        for (name, holder) in leases(client, job, ScheduledTime::names).await {
+            if let Some(scheduled) = holder.payload().and_then(ScheduledTime::in_payload) {
+                runs.push(Self {
+                    name,
+                    holder,
+                    scheduled,
+                });
             }
+        }
+        if !runs.is_empty() {
+            let order = order_of(client, job).await;
+            runs.retain(|run| !order.voids(token_id(run.holder.token())));
         }
 
         runs.sort_by_key(|run| run.scheduled.time);
@@ -77,6 +70,31 @@ impl ScheduledRun {
     }
 }
 
+async fn order_of(client: &Client, job: &str) -> Order {
+    let leases = leases(client, job, Order::names).await;
+    let orders = leases
+        .iter()
+        .filter_map(|(_, holder)| Order::in_payload(holder.payload()?));
+    orders.fold(Order::default(), Order::merge)
+}
+
+/// Returns what the nodes have under the two `names` of `job`.
+async fn leases(
+    client: &Client,
+    job: &str,
+    names: fn(&LockName) -> Result<[LockName; 2], InvalidOption>,
+) -> Vec<(LockName, Holder)> {
+    let names = LockName::new(job).and_then(|job| names(&job));
+    let inspect = async |name| (client.redsync.inspect(&name).await, name);
+    let mut leases = Vec::new();
+    for (inspection, name) in join_all(names.into_iter().flatten().map(inspect)).await {
+        let nodes = inspection.iter().flat_map(Inspection::nodes);
+        let holders = nodes.flat_map(|node| &node.answer).flatten();
+        leases.extend(holders.map(|holder| (name.clone(), holder.clone())));
+    }
+    leases
+}
+
 /// Returns a line about the last run of the job `name`, for each period that it is used with. Each
 /// line begins with a line break.
 ///
@@ -103,6 +121,10 @@ pub(crate) async fn last_runs(client: &Client, name: &str) -> String {
         .filter_map(RunRecord::parse)
         .filter(|record| record.marks_run && record.job == name)
         .collect();
+    if !records.is_empty() {
+        let order = order_of(client, name).await;
+        records.retain(|record| !order.voids(token_id(record.holder.token())));
+    }
     records.sort_by_key(|record| time_left(record.holder));
 
     // Sorted by time left, so the latest record of each period wins.
@@ -141,7 +163,7 @@ impl<'a> RunRecord<'a> {
 
         let holder = lock.holders.iter().max_by_key(|holder| time_left(holder))?;
         let is_lock = lock.fence.is_some() || lock.waiting > 0 || holder.renews() == Some(true);
-        let is_note = is_job_note(&lock.name) || order.is_some();
+        let is_note = EntryKind::job_of(&lock.name).is_some() || order.is_some();
         (!is_lock).then_some(Self {
             name: lock.name.as_str(),
             job,

@@ -54,19 +54,6 @@ impl CopyFile {
             id: 0,
         })
     }
-
-    fn set_former_run(&self, run: Option<LocalRun>) {
-        let Some(key) = &self.former_key else { return };
-        let times = run.map(|run| [run.began, run.called, run.called]);
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let fields = times
-            .unwrap_or_default()
-            .map(|time| millis(time).to_le_bytes());
-        self.table.set(
-            key,
-            std::array::from_fn(|index| fields.as_flattened()[index]),
-        );
-    }
 }
 
 impl JobMemory for CopyFile {
@@ -90,7 +77,6 @@ impl JobMemory for CopyFile {
     fn store(&self, bytes: [u8; 48]) {
         let (run, order) = (bytes.as_chunks().0[0], bytes.as_chunks().0[1]);
         self.table.set(&self.keys[0], run);
-        self.set_former_run(LocalRecord::from_bytes(bytes).run);
         // Most jobs never get an order, and need no room for one.
         if self.table.get(&self.keys[1]).unwrap_or_default() != order {
             self.table.set(&self.keys[1], order);

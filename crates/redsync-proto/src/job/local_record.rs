@@ -5,9 +5,9 @@
 use core::time::Duration;
 
 use crate::job::order::{millis, up_to};
-use crate::{Given, Order};
+use crate::{Given, Order, ScheduledTime};
 
-/// A machine's copy of a job's last run, and of what its order calls off.
+/// A job's last run, its pause and its skip, as one machine has last seen them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LocalRecord {
     /// The last run that the machine has made or seen.
@@ -16,20 +16,43 @@ pub struct LocalRecord {
     pub order: Order,
 }
 
-/// A copy of a run record.
+/// A run that the machine has made or seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalRun {
     /// The scheduled time, or with a period the start of the run.
     pub began: Duration,
     /// The machine's last call, which decides whether a job with a period is called often.
     pub called: Duration,
-    /// [`Order::retried`] when the copy was made. A later retry voids it.
+    /// [`Order::retried`] when the machine saw the run. A later retry voids it.
     pub retried: u64,
     /// The [id](crate::token_id) of the record.
     pub id: u32,
 }
 
 impl LocalRecord {
+    /// Returns the part of this record that still counts, with the `stored` order of the nodes merged in. A run may
+    /// begin up to `lead` after their `clock`.
+    ///
+    /// SAFETY RULE (protocol §12): a part from a clock that was ahead does not count. It would stop the job until
+    /// that time, and no order could outvote it.
+    ///
+    /// SAFETY RULE (protocol §12): a retry outvotes a run by its number, and not by a clock.
+    #[must_use]
+    pub fn reconcile(self, stored: &Order, clock: Duration, lead: Duration) -> Self {
+        let Self { run, mut order } = self;
+        let latest = millis(clock + ScheduledTime::TOLERANCE).max(stored.number);
+        order.pause.take_if(|pause| pause.number > latest);
+        order.skip.take_if(|skip| skip.number > latest);
+
+        let run = run.filter(|run| {
+            let is_future = run.began > clock + lead || run.retried > latest;
+            let is_void = stored.retried() > run.retried || stored.voids(run.id);
+            !is_future && !is_void
+        });
+        let order = stored.merge(order);
+        Self { run, order }
+    }
+
     /// Returns eight little-endian numbers of 48 bits: four for the run, and four for the order.
     pub fn to_bytes(self) -> [u8; 48] {
         let run = self.run.map_or([0; 4], |run| {
@@ -77,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_has_this_format_in_all_versions() {
+    fn a_local_record_has_this_format_in_all_versions() {
         let numbers: [u64; 8] = [
             1_804_645_800_000,
             1_804_649_400_000,

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::{InvalidOption, LockName, Period, ScheduledTime, Uptime};
+use crate::{Calendar, InvalidOption, LockName, Period, ScheduledTime, Uptime};
 
 /// What operators have decided about a job. The default decides nothing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +37,19 @@ pub struct Given<T> {
     pub value: T,
 }
 
+/// What an operator asks for. Each action changes the job's [`Order`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Make the current run due.
+    Retry,
+    /// Call off one run.
+    Skip,
+    /// Call off all runs for this long.
+    Pause(Duration),
+    /// End the pause, or else take back the skip.
+    Resume,
+}
+
 /// # Giving orders
 ///
 /// `now` is the nodes' clock.
@@ -54,16 +67,18 @@ impl Order {
     }
 
     /// Ends the pause, or else takes back a skip. The times up to `now` stay called off, so that none is made up.
-    pub fn resume(&mut self, now: Duration) {
-        let is_kept = |skip: &Given<ScheduledTime>| {
-            self.paused_until(now).is_some() && skip.value.time > now.as_secs()
-        };
-        let kept = self.skip.filter(is_kept);
-
-        self.resumed = self.give(now, ()).number;
-        self.end_at(millis(now));
-        if let Some(skip) = kept {
-            self.skip(now, skip.value);
+    ///
+    /// `skipped` is the time that the skip calls off, which differs from the stored one after an edit of the schedule.
+    pub fn resume(&mut self, now: Duration, skipped: Option<u64>) {
+        let keeps_skip = self.paused_until(now).is_some() && skipped > Some(now.as_secs());
+        let number = self.give(now, ()).number;
+        match &mut self.pause {
+            // The skip keeps its number, so that a later retry still overrules it.
+            Some(pause) if keeps_skip => pause.value = millis(now),
+            _ => {
+                self.resumed = number;
+                self.end_at(millis(now));
+            }
         }
     }
 
@@ -127,10 +142,44 @@ impl Order {
 
     /// Returns the order without a skip that was given under another `schedule`.
     #[must_use]
-    pub fn for_schedule(self, schedule: u32) -> Self {
+    pub(crate) fn for_schedule(self, schedule: u32) -> Self {
         let skip =
             (self.skip).filter(|skip| [schedule, ANY_SCHEDULE].contains(&skip.value.schedule));
         Self { skip, ..self }
+    }
+
+    /// Moves the skip of a future time to the `calendar`'s first time after it was given, if an edit of the schedule
+    /// has removed the skipped time.
+    pub(crate) fn follow_edit(&mut self, calendar: &dyn Calendar) {
+        let Some(skip) = &mut self.skip else { return };
+        let (given, skipped) = (skip.number / 1_000, skip.value);
+        let before = calendar.time_at(given);
+        let Some(first) = before.and_then(|before| calendar.time_at(before.until)) else {
+            return;
+        };
+
+        let is_edited = ![first.schedule, ANY_SCHEDULE].contains(&skipped.schedule)
+            && calendar.time_at(skipped.time).map(|it| it.time) != Some(skipped.time);
+        // A skip that the old schedule would have used up by then drops no run of the new one.
+        if is_edited && given < skipped.time && first.time < skipped.until {
+            skip.value = first;
+            self.end_at(self.resumed);
+        }
+    }
+
+    /// Drops the retry if `recorded` is the run that followed it. A retry overrules a pause or a skip only once.
+    pub(crate) fn end_retry_at(&mut self, recorded: ScheduledTime) {
+        self.retry
+            .take_if(|retry| recorded.time >= retry.value && recorded.until > retry.number / 1_000);
+    }
+
+    /// Returns the order without a pause or a skip that was given before `number`.
+    pub(crate) fn since(self, number: u64) -> Self {
+        Self {
+            pause: self.pause.filter(|pause| pause.number >= number),
+            skip: self.skip.filter(|skip| skip.number >= number),
+            ..self
+        }
     }
 
     /// Returns the end of the pause, if that is after `now`.
@@ -140,11 +189,16 @@ impl Order {
 
     /// Returns true if a pause or a skip calls `time` off.
     pub fn calls_off(&self, time: ScheduledTime) -> bool {
+        self.pauses(time) || self.skips(time)
+    }
+
+    /// Returns true if a skip calls `time` off.
+    pub(crate) fn skips(&self, time: ScheduledTime) -> bool {
         // Another spelling of the schedule has the same times.
         let same = self.skip.filter(|skip| skip.value.time == time.time);
         let own = self.for_schedule(time.schedule).skip;
         let skip = same.or(own.filter(|skip| skip.value.covers(time)));
-        self.pauses(time) || skip.is_some_and(|skip| !self.retries_after(skip.number, time))
+        skip.is_some_and(|skip| !self.retries_after(skip.number, time))
     }
 
     /// Returns true if a pause calls `time` off.
@@ -155,15 +209,18 @@ impl Order {
         pause.is_some_and(|pause| !self.retries_after(pause.number, time))
     }
 
-    /// Returns true if a retry was ordered for `time`, or since.
+    /// Returns true if the last retry is for `time`.
     pub fn retries(&self, time: ScheduledTime) -> bool {
-        self.retries_after(0, time) || time.time <= self.retried() / 1_000
+        self.retries_after(0, time)
     }
 
-    /// Returns true if `time` was retried after the order with this `number`.
+    /// Returns true if `time` was retried after the order with this `number`. A retry is for the time that it names,
+    /// and for the one that was current then: the operator may not have known the caller's schedule or zone.
     fn retries_after(&self, number: u64, time: ScheduledTime) -> bool {
-        self.retry
-            .is_some_and(|retry| retry.number > number && retry.value == time.time)
+        self.retry.is_some_and(|retry| {
+            let was_current = (time.time..time.until).contains(&(retry.number / 1_000));
+            retry.number > number && (retry.value == time.time || was_current)
+        })
     }
 
     /// Returns the second from which on no time is called off.
@@ -181,6 +238,11 @@ impl Order {
     /// Returns true if the record with this `id` was removed on purpose.
     pub fn voids(&self, id: u32) -> bool {
         self.removed.contains(&Some(id))
+    }
+
+    /// Returns true if it shows that the job exists: only such a job can be paused, or have a record to remove.
+    pub const fn proves_job(&self) -> bool {
+        self.pause.is_some() || self.removed[0].is_some()
     }
 
     /// Returns true if a node has been up since a retry that was ordered after `time`. It then
@@ -355,7 +417,7 @@ mod tests {
             skip=1804680000002,1804732200/1804818600/feedf00d/zone=-36000,-36000 resumed=1804680000000 \
             retry=1804680000003,1804645800 removed=abcdef12";
         let mut order = after(|order| {
-            order.resume(NOON);
+            order.resume(NOON, order.skip.map(|it| it.value.time));
             order.pause(NOON, DAY);
             order.skip(NOON, night(1));
             order.retry(NOON, Some(night(0).time));
@@ -385,10 +447,11 @@ mod tests {
 
         let whole = [true, true, true, false];
         assert_eq!(then(|order, now| order.skip(now, night(1))), whole);
-        assert_eq!(then(|order, now| order.retry(now, None)), whole);
+        let retried = then(|order, now| order.retry(now, None));
+        assert_eq!(retried, [true, false, true, false]);
         assert_eq!(then(|order, now| order.remove(now, 1)), whole);
         let shortened = [true, true, false, false];
-        assert_eq!(then(Order::resume), shortened);
+        assert_eq!(then(|order, now| order.resume(now, None)), shortened);
         assert_eq!(then(|order, now| order.pause(now, DAY / 4)), shortened);
     }
 
@@ -417,15 +480,20 @@ mod tests {
 
     #[test]
     fn a_resumption_calls_nothing_off_and_takes_back_only_a_skip_that_is_to_come() {
-        assert_eq!(nights_off(after(|order| order.resume(NOON))), [false; 4]);
+        assert_eq!(
+            nights_off(after(
+                |order| order.resume(NOON, order.skip.map(|it| it.value.time))
+            )),
+            [false; 4]
+        );
 
         let mut order = after(|order| order.skip(NOON, night(1)));
         assert_eq!(nights_off(order), [true, true, false, false]);
         // The first one ends only the pause.
         order.pause(NOON, DAY * 3);
-        order.resume(NOON);
+        order.resume(NOON, order.skip.map(|it| it.value.time));
         assert_eq!(nights_off(order), [true, true, false, false]);
-        order.resume(NOON);
+        order.resume(NOON, order.skip.map(|it| it.value.time));
         assert_eq!(nights_off(order), [true, false, false, false]);
     }
 }

@@ -2,8 +2,7 @@
 //!
 //! A *run record* on a majority of nodes says when the last run began. It is a lease that only the
 //! next run releases. Its remaining TTL shows its age, so no wall clock has to be right. A second
-//! lease, the *call record*, says that a caller recently skipped the job. In method names, `mark`
-//! means a run record.
+//! lease, the *call record*, says that a caller recently skipped the job.
 //!
 //! A run begins when its caller arrives, however long that caller then waits for the lock. So a
 //! late start does not delay the next run.
@@ -16,11 +15,11 @@ use alloc::vec::Vec;
 use core::fmt::Display;
 use core::time::Duration;
 
-use crate::{InvalidOption, LockName, Quorum, Uptime};
+use crate::{InvalidOption, LocalRun, LockName, Quorum, Uptime};
 
 /// How often a job runs: whole seconds, from 1 s to 1,000 days.
 ///
-/// Nodes remember a run by a *run record* (`mark` in the names of methods): a lease whose remaining
+/// Nodes remember a run by a *run record*: a lease whose remaining
 /// TTL shows how long ago the run began. Time is divided into numbered periods, and a record's name
 /// contains the start time of one.
 ///
@@ -81,6 +80,14 @@ impl Period {
         };
 
         (self.length() - early).saturating_sub(ago)
+    }
+
+    /// Returns true if a `run` that only the machine remembers keeps the job from being due at `arrival`.
+    pub(crate) fn is_done_by(self, run: LocalRun, arrival: Duration) -> bool {
+        let is_called = run.called.saturating_sub(run.began) >= self.third()
+            && arrival.saturating_sub(run.called) < self.silence();
+        let wait = self.wait(arrival.saturating_sub(run.began), is_called);
+        !wait.is_zero()
     }
 
     /// Returns the tolerance for a scheduler's jitter: 1 % of the period, and at most 30 s. The job
@@ -149,7 +156,7 @@ impl Period {
 
     /// Returns the TTL of a new record for a run that began `ago`. A run of more than two periods
     /// counts as two.
-    pub fn mark_expiry(self, ago: Duration) -> Duration {
+    pub fn record_expiry(self, ago: Duration) -> Duration {
         self.length() * Self::RECORD_PERIODS - ago.min(self.length() * 2)
     }
 
@@ -165,7 +172,7 @@ impl Period {
     ///
     /// The next period is included, because a clock may be set back, and a promoted replica has
     /// another clock.
-    pub fn numbers_of_marks(self, micros: u64) -> impl Iterator<Item = u64> {
+    pub fn numbers_of_records(self, micros: u64) -> impl Iterator<Item = u64> {
         let present = self.number_at(micros);
         (present.saturating_sub(Self::RECORD_PERIODS.into())..=present + 1).rev()
     }
@@ -175,7 +182,7 @@ impl Period {
     ///
     /// If the TTL does not show the age, as in a short record, the run counts from the start of
     /// period `number`.
-    pub fn read_mark(self, number: u64, left: Duration, micros: u64) -> (Duration, bool) {
+    pub fn read_record(self, number: u64, left: Duration, micros: u64) -> (Duration, bool) {
         match self.began(left) {
             Some(ago) => (ago, false),
             None => (
@@ -219,7 +226,7 @@ impl Period {
     /// # Errors
     ///
     /// [`InvalidOption`] if the job's name leaves no room for it.
-    pub fn mark_of(self, name: &LockName, number: u64) -> Result<LockName, InvalidOption> {
+    pub fn record_of(self, name: &LockName, number: u64) -> Result<LockName, InvalidOption> {
         self.lease_name(name, self.time_of(number).as_secs())
     }
 
@@ -228,23 +235,23 @@ impl Period {
     ///
     /// # Errors
     ///
-    /// As [`mark_of`](Self::mark_of).
+    /// As [`record_of`](Self::record_of).
     pub fn call_of(self, name: &LockName) -> Result<LockName, InvalidOption> {
         self.lease_name(name, "called")
     }
 
-    /// Parses the name of a [run record](Self::mark_of) or a [call record](Self::call_of). Returns
+    /// Parses the name of a [run record](Self::record_of) or a [call record](Self::call_of). Returns
     /// the job, its period, and true for a run record.
     pub fn job_of(name: &LockName) -> Option<(&str, Self, bool)> {
         let (job, rest) = name.as_str().rsplit_once(Self::INFIX)?;
         let (seconds, end) = rest.split_once(':')?;
         let period = Self::new(Duration::from_secs(seconds.parse().ok()?)).ok()?;
 
-        let is_mark = end
+        let is_run = end
             .parse::<u64>()
             .is_ok_and(|time| time % period.seconds == 0);
 
-        (is_mark || end == "called").then_some((job, period, is_mark))
+        (is_run || end == "called").then_some((job, period, is_run))
     }
 
     /// Returns the name of a record of the job `name`. An error describes `name`, because the user

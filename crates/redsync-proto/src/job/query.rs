@@ -1,40 +1,41 @@
-//! Decides whether a run is due: from the nodes' records, the job's order, and the machine's copy (protocol §12).
+//! Decides from the nodes' readings whether one call runs the job (protocol §12).
 //!
-//! SAFETY RULE (protocol §12): a record that is missing was lost, unless the order says that it was
-//! removed. So only an order makes a run due that any node or the machine remembers.
+//! First it looks for an [`Obstacle`]: for a scheduled time in the job's [`Timeline`], and for a period by the same
+//! rules. If there is none, each node votes on whether it has been up for long enough to know every run that would
+//! count. The job is due if a majority has.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::job::order::millis;
-use crate::{JobVote, KnownRun, LocalRecord, LocalRun, Order, Period, Quorum};
-use crate::{ScheduledTime, Uptime};
+use crate::{Calendar, Entry, History, Holder, JobVote, KnownRun, LocalRecord, LockName, Obstacle};
+use crate::{Order, Period, Quorum, ScheduledTime, Timeline, Uptime, token_id};
 
 /// What a call asks the nodes.
-#[derive(Clone, Copy, Debug)]
-pub struct Question {
-    /// Which run it is about.
-    pub occasion: Occasion,
+#[derive(Clone, Debug)]
+pub struct JobQuery {
+    /// The run that the call is for.
+    pub run: Run,
+    /// The job's schedule.
+    pub calendar: Option<Arc<dyn Calendar>>,
     /// True if the job is recorded before it starts.
     pub at_most_once: bool,
     /// How many nodes decide.
     pub quorum: Quorum,
+    /// With a period, how long ago the caller arrived.
+    pub waited: Duration,
+    /// With a period, [`Reading::is_called`] at the arrival, if that is known. By now, the nodes have also recorded
+    /// this call.
+    pub was_called: Option<bool>,
 }
 
 /// The run that a call is for.
 #[derive(Clone, Copy, Debug)]
-pub enum Occasion {
+pub enum Run {
     /// That of a scheduled time.
-    Time(ScheduledTime),
+    Scheduled(ScheduledTime),
     /// That of the period in which the caller arrived.
-    Period {
-        /// The job's period.
-        period: Period,
-        /// How long ago the caller arrived.
-        waited: Duration,
-        /// [`Reading::is_called`] at that time, if it is known. By now, the nodes have also recorded this call.
-        was_called: Option<bool>,
-    },
+    Periodic(Period),
 }
 
 /// What one node stores about a job.
@@ -53,10 +54,12 @@ pub struct Reading {
 }
 
 /// A run record on one node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct RunRecord {
-    /// Its [id](crate::token_id).
-    pub id: u32,
+    /// The name of its lease.
+    pub name: LockName,
+    /// Who has written it.
+    pub holder: Holder,
     /// The run that it records.
     pub run: RecordedRun,
 }
@@ -65,172 +68,172 @@ pub struct RunRecord {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordedRun {
     /// This scheduled time has run.
-    Time(ScheduledTime),
-    /// What [`Period::read_mark`] returns.
-    Mark(Duration, bool),
+    Scheduled(ScheduledTime),
+    /// A job with a period has run.
+    Periodic {
+        /// How long ago the run began.
+        ago: Duration,
+        /// True if the record shows only the period of the run. The job is then never due early.
+        needs_whole_period: bool,
+    },
 }
 
-/// The result of [`Question::decide`].
+/// The result of [`JobQuery::decide`].
 #[derive(Clone, Debug)]
 pub struct Decision {
-    /// Whether the run is due.
-    pub verdict: JobVerdict,
+    /// What keeps the call from running the job.
+    pub obstacle: Option<Obstacle>,
+    /// True if a majority has answered, and either there is an obstacle, or the job is due on a majority.
+    pub is_final: bool,
     /// The vote of each reading. `None` if the call is [too early](ScheduledTime::too_early_by) for its node.
     pub votes: Vec<Option<JobVote>>,
+    /// The record of the last run.
+    pub record: Option<RunRecord>,
     /// The nodes' clock.
     pub clock: Duration,
-    /// The order, as the nodes and the machine know it together.
-    pub order: Order,
-    /// What the machine keeps of its copy.
-    pub copy: LocalRecord,
+    /// The order on the nodes.
+    pub stored: Order,
+    /// What the machine should remember.
+    pub local: LocalRecord,
+    /// For a scheduled time, all that the call knows.
+    pub timeline: Option<Timeline>,
 }
 
-/// Whether a run is due.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobVerdict {
-    /// It is.
-    Due,
-    /// The reading with this index has a record of it.
-    Ran(usize, RunRecord),
-    /// Only the machine remembers that it has taken place.
-    Remembered(LocalRun),
-    /// An order has called it off.
-    CalledOff {
-        /// True if only the machine remembers that order.
-        is_remembered: bool,
-    },
-    /// Too few nodes have answered, or know it.
-    Open,
-}
-
-impl Question {
-    /// Decides from the `readings` of the nodes that have answered, and from the machine's `copy`.
+impl JobQuery {
+    /// Decides from the `readings` of the nodes that have answered, and from the machine's `local` record.
     ///
     /// Only a majority is sure to have the order. So with fewer readings, wait for more while any can come.
-    pub fn decide(&self, readings: &[Reading], copy: LocalRecord) -> Decision {
+    pub fn decide(&self, readings: &[Reading], local: LocalRecord) -> Decision {
         let clock = median(readings.iter().map(|reading| reading.clock));
         let orders = readings.iter().map(|reading| reading.order);
-        let on_nodes = orders.fold(Order::default(), Order::merge);
+        let stored = orders.fold(Order::default(), Order::merge);
+        let votes: Vec<_> = readings.iter().map(|it| self.vote(it, &stored)).collect();
 
-        let mut copy = self.without_future(copy, clock, &on_nodes);
-        let order = on_nodes.merge(copy.order);
-        copy.order = order;
-        // The copy has no room for time zones, so it keeps the skipped time as this machine has it.
-        if let (Some(skip), Occasion::Time(call)) = (&mut copy.order.skip, self.occasion)
-            && skip.value.covers(call)
-        {
-            skip.value.time = skip.value.time.max(call.time);
-        }
-        // SAFETY RULE (protocol §12): an order outvotes a copy by its number, and not by a clock.
-        copy.run = (copy.run).filter(|run| order.retried() <= run.retried && !order.voids(run.id));
-
-        let (votes, records): (Vec<_>, Vec<_>) =
-            readings.iter().map(|it| self.vote(it, &order)).unzip();
-        let ran = votes.iter().position(|vote| *vote == Some(JobVote::Ran));
-        let cast: Vec<_> = votes.iter().flatten().copied().collect();
-        let is_lost = |run: &LocalRun| !records.iter().flatten().any(|it| it.id == run.id);
-
-        let verdict = if let Some((index, record)) = ran.and_then(|it| Some((it, records[it]?))) {
-            JobVerdict::Ran(index, record)
-        } else if readings.len() < self.quorum.majority() {
-            JobVerdict::Open
-        } else if self.is_called_off(&order, clock) {
-            let is_remembered = !self.is_called_off(&on_nodes, clock);
-            JobVerdict::CalledOff { is_remembered }
-        } else if let Some(run) = copy.run.filter(|it| is_lost(it) && self.is_done(it, clock)) {
-            JobVerdict::Remembered(run)
-        } else if JobVote::decide(&cast, self.quorum) == Some(JobVote::Due) {
-            JobVerdict::Due
-        } else {
-            JobVerdict::Open
-        };
-
-        Decision {
-            verdict,
+        let mut decision = Decision {
+            obstacle: None,
+            is_final: false,
             votes,
+            record: None,
             clock,
-            order,
-            copy,
+            stored,
+            local,
+            timeline: None,
+        };
+        match self.run {
+            Run::Scheduled(time) => self.check_time(time, readings, &mut decision),
+            Run::Periodic(period) => self.check_period(period, readings, &mut decision),
         }
+
+        let cast: Vec<_> = decision.votes.iter().flatten().copied().collect();
+        if readings.len() >= self.quorum.majority() {
+            let is_due = JobVote::decide(&cast, self.quorum) == Some(JobVote::Due);
+            decision.is_final = decision.obstacle.is_some() || is_due;
+        } else if decision.obstacle != Some(Obstacle::Record) {
+            decision.obstacle = None;
+        }
+        decision
     }
 
-    /// Returns one node's vote, and its last record that `order` leaves valid.
-    pub fn vote(&self, reading: &Reading, order: &Order) -> (Option<JobVote>, Option<RunRecord>) {
+    /// Returns one node's vote. For a scheduled time, that says only whether the node may have lost a record.
+    pub fn vote(&self, reading: &Reading, order: &Order) -> Option<JobVote> {
         let Reading { clock, uptime, .. } = *reading;
-        let valid = reading.records.iter().filter(|it| !order.voids(it.id));
-        let last = valid.copied().max_by_key(|record| match record.run {
-            RecordedRun::Time(time) => Duration::from_secs(time.time),
-            RecordedRun::Mark(ago, _) => clock.saturating_sub(ago),
+        let uptime_for = |time| {
+            if order.ends_doubt(time, clock, uptime) {
+                Uptime::Unbroken
+            } else {
+                uptime
+            }
+        };
+
+        let period = match self.run {
+            Run::Periodic(period) => period,
+            Run::Scheduled(time) => {
+                return time.vote(clock, uptime_for(time.time), self.at_most_once);
+            }
+        };
+        let (ago, needs_whole_period) = match reading.last_record(order).map(|it| it.run) {
+            Some(RecordedRun::Periodic {
+                ago,
+                needs_whole_period,
+            }) => (Some(ago), needs_whole_period),
+            _ => (None, false),
+        };
+        let known = KnownRun {
+            ago,
+            is_called: needs_whole_period || self.was_called.unwrap_or(reading.is_called),
+            uptime: uptime_for(0),
+            present: period.since_its_start(u64::try_from(clock.as_micros()).unwrap_or(u64::MAX)),
+        };
+        Some(period.vote(known, self.waited, self.at_most_once))
+    }
+
+    /// Fills in the obstacle, the last record, the local record and the timeline for a scheduled `time`.
+    fn check_time(&self, time: ScheduledTime, readings: &[Reading], decision: &mut Decision) {
+        let records = || readings.iter().flat_map(|reading| &reading.records);
+        let history = History {
+            now: decision.clock.max(Duration::from_secs(time.time)),
+            records: (records().filter_map(|it| Entry::parse(it.holder.clone()))).collect(),
+            ..History::default()
+        };
+        let (stored, calendar) = (decision.stored, self.calendar.clone());
+        let timeline = Timeline::new(history, stored, decision.local, decision.clock, calendar);
+
+        let last = timeline.history().record().map(Entry::id);
+        decision.record = records().find(|it| Some(it.id()) == last).cloned();
+        decision.obstacle = timeline.obstacle(time);
+        decision.local = timeline.local_record(time);
+        decision.timeline = Some(timeline);
+    }
+
+    /// Fills in the obstacle, the last record and the local record for a `period`.
+    fn check_period(&self, period: Period, readings: &[Reading], decision: &mut Decision) {
+        let (stored, clock) = (decision.stored, decision.clock);
+        let lead = period.third().min(ScheduledTime::TOLERANCE);
+        decision.local = decision.local.reconcile(&stored, clock, lead);
+
+        let records: Vec<_> = readings.iter().map(|it| it.last_record(&stored)).collect();
+        let ran = decision
+            .votes
+            .iter()
+            .position(|it| *it == Some(JobVote::Ran));
+        decision.record = ran.and_then(|index| records[index]).cloned();
+
+        let is_remembered = decision.local.run.is_some_and(|run| {
+            let is_lost = !records.iter().flatten().any(|record| record.id() == run.id);
+            is_lost && period.is_done_by(run, clock.saturating_sub(self.waited))
         });
-        let uptime_for = |time| match order.ends_doubt(time, clock, uptime) {
-            true => Uptime::Unbroken,
-            false => uptime,
+        decision.obstacle = if decision.record.is_some() {
+            Some(Obstacle::Record)
+        } else if decision.local.order.paused_until(clock).is_none() {
+            is_remembered.then_some(Obstacle::LocalRun)
+        } else if stored.paused_until(clock).is_some() {
+            Some(Obstacle::Order)
+        } else {
+            Some(Obstacle::LocalOrder)
         };
+    }
+}
 
-        let (time, mark) = match last.map(|record| record.run) {
-            Some(RecordedRun::Time(time)) => (Some(time), None),
-            Some(RecordedRun::Mark(ago, needs_whole)) => (None, Some((ago, needs_whole))),
-            None => (None, None),
-        };
-        let vote = match self.occasion {
-            Occasion::Time(call) => {
-                let uptime = uptime_for(call.time);
-                call.vote([time, None], clock, uptime, self.at_most_once)
-            }
-            Occasion::Period {
-                period,
-                waited,
-                was_called,
-            } => {
-                let needs_whole = mark.is_some_and(|(_, needs_whole)| needs_whole);
-                let micros = u64::try_from(clock.as_micros()).unwrap_or(u64::MAX);
-                let known = KnownRun {
-                    ago: mark.map(|(ago, _)| ago),
-                    is_called: needs_whole || was_called.unwrap_or(reading.is_called),
-                    uptime: uptime_for(0),
-                    present: period.since_its_start(micros),
-                };
-                Some(period.vote(known, waited, self.at_most_once))
-            }
-        };
-        (vote, last)
+impl Reading {
+    /// Returns the latest of the node's records that `order` leaves valid.
+    pub fn last_record(&self, order: &Order) -> Option<&RunRecord> {
+        let valid = self.records.iter().filter(|it| !order.voids(it.id()));
+        valid.max_by_key(|record| record.began(self.clock))
+    }
+}
+
+impl RunRecord {
+    /// Returns its [id](token_id).
+    pub fn id(&self) -> u32 {
+        token_id(self.holder.token())
     }
 
-    fn is_called_off(&self, order: &Order, clock: Duration) -> bool {
-        match self.occasion {
-            Occasion::Time(time) => order.calls_off(time),
-            Occasion::Period { .. } => order.paused_until(clock).is_some(),
+    /// Returns its scheduled time, or with a period the start of its run, given the node's `clock`.
+    pub const fn began(&self, clock: Duration) -> Duration {
+        match self.run {
+            RecordedRun::Scheduled(time) => Duration::from_secs(time.time),
+            RecordedRun::Periodic { ago, .. } => clock.saturating_sub(ago),
         }
-    }
-
-    /// Applies the rule for records to a copy.
-    fn is_done(&self, run: &LocalRun, clock: Duration) -> bool {
-        match self.occasion {
-            Occasion::Time(time) => time.time <= run.began.as_secs(),
-            Occasion::Period { period, waited, .. } => {
-                let arrival = clock.saturating_sub(waited);
-                let is_called = run.called.saturating_sub(run.began) >= period.third()
-                    && arrival.saturating_sub(run.called) < period.silence();
-                let wait = period.wait(arrival.saturating_sub(run.began), is_called);
-                !wait.is_zero()
-            }
-        }
-    }
-
-    /// SAFETY RULE (protocol §12): a copy from a clock that was ahead does not count. It would stop
-    /// the job until that time, and no order could outvote it.
-    fn without_future(&self, copy: LocalRecord, clock: Duration, on_nodes: &Order) -> LocalRecord {
-        let LocalRecord { run, mut order } = copy;
-        let lead = match self.occasion {
-            Occasion::Time(_) => ScheduledTime::TOLERANCE,
-            Occasion::Period { period, .. } => period.third().min(ScheduledTime::TOLERANCE),
-        };
-        let latest = millis(clock + ScheduledTime::TOLERANCE).max(on_nodes.number);
-
-        order.pause = order.pause.filter(|pause| pause.number <= latest);
-        order.skip = order.skip.filter(|skip| skip.number <= latest);
-        let run = run.filter(|run| run.began <= clock + lead && run.retried <= latest);
-        LocalRecord { run, order }
     }
 }
 
@@ -239,35 +242,4 @@ pub fn median(clocks: impl Iterator<Item = Duration>) -> Duration {
     let mut clocks: Vec<_> = clocks.collect();
     clocks.sort_unstable();
     clocks.get(clocks.len() / 2).copied().unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn by_its_copy_only_a_job_that_is_called_often_waits_for_its_whole_period() {
-        let period = Period::new(Duration::from_hours(24)).unwrap();
-        let question = Question {
-            occasion: Occasion::Period {
-                period,
-                waited: Duration::ZERO,
-                was_called: None,
-            },
-            at_most_once: false,
-            quorum: Quorum::of(1).unwrap(),
-        };
-        // The run began at hour 0, and this call comes at hour 23.
-        let is_done = [0, 9, 22].map(|last_call| {
-            let called = Duration::from_hours(last_call);
-            let run = LocalRun {
-                began: Duration::ZERO,
-                called,
-                retried: 0,
-                id: 1,
-            };
-            question.is_done(&run, Duration::from_hours(23))
-        });
-        assert_eq!(is_done, [false, false, true]);
-    }
 }

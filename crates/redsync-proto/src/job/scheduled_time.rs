@@ -70,6 +70,11 @@ impl ScheduledTime {
         Duration::from_secs(self.time).saturating_sub(clock + self.lead(at_most_once))
     }
 
+    /// Returns true if this time is so far after `clock` that one of the two must come from a wrong clock.
+    pub fn is_far_ahead_of(self, clock: Duration) -> bool {
+        Duration::from_secs(self.time) > clock + Self::TOLERANCE
+    }
+
     /// Returns true if a record of this time means that `call` does not need to run.
     ///
     /// A machine in another time zone has other times for the same text. It shares the run of this
@@ -88,22 +93,12 @@ impl ScheduledTime {
         local(call.time, at_call) == local(self.until, at_next)
     }
 
-    /// Returns one node's vote on a call for this time. `None` if the call is
-    /// [too early](Self::too_early_by).
+    /// Returns one node's vote on a call for this time, which no record [covers](Self::covers). `None` if the call
+    /// is [too early](Self::too_early_by).
     ///
     /// An older record does not show that a restarted node has kept its last writes, so it removes
     /// no doubt.
-    pub fn vote(
-        self,
-        runs: ScheduledRuns,
-        clock: Duration,
-        uptime: Uptime,
-        at_most_once: bool,
-    ) -> Option<JobVote> {
-        if Self::latest(runs).is_some_and(|(_, last)| last.covers(self)) {
-            return Some(JobVote::Ran);
-        }
-
+    pub fn vote(self, clock: Duration, uptime: Uptime, at_most_once: bool) -> Option<JobVote> {
         if !self.too_early_by(clock, at_most_once).is_zero() {
             return None;
         }
@@ -193,7 +188,8 @@ impl ScheduledTime {
         })
     }
 
-    const fn gap(self) -> Duration {
+    /// Returns the interval to the next time.
+    pub const fn gap(self) -> Duration {
         Duration::from_secs(self.until.saturating_sub(self.time))
     }
 }
@@ -272,12 +268,7 @@ mod tests {
             (1, true, 2),
         ] {
             let vote = |clock, up| {
-                at(DAY, gap).vote(
-                    [None; 2],
-                    seconds(clock),
-                    Uptime::AtLeast(seconds(up)),
-                    at_most_once,
-                )
+                at(DAY, gap).vote(seconds(clock), Uptime::AtLeast(seconds(up)), at_most_once)
             };
             assert_eq!(vote(DAY, lead), Some(JobVote::Due));
             assert!(

@@ -1,19 +1,14 @@
-//! Reads what the nodes store about scheduled jobs: for each job its lock, its two run records, its
-//! four notes and its order. [`job_state`](super::job_state) derives the job's state from them.
+//! Lists the scheduled jobs. A scan finds their names, and then each job is read as one snapshot.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
 
-use crate::admin::inspect::LockState;
+use super::job::Job;
+use super::store::JobStore;
+use super::store::snapshot::OUTCOME_DELAY;
 use crate::admin::list::Listing;
-use crate::engine::Engine;
 use crate::error::{Error, NodeError, Operation};
-use crate::jobs::job_state::{Job, JobNotes, is_in_future};
-use crate::jobs::notes::{Note, NoteKind, NoteWriter, is_job_note};
-use crate::jobs::orders::StoredOrder;
-use crate::node::{Look, Remedy, Search};
-use crate::protocol::{InvalidOption, LockName, Order, ScheduledTime, token_id};
+use crate::node::Search;
+use crate::protocol::{EntryKind, InvalidOption, LockName, ScheduledTime};
 use crate::redsync::Redsync;
 use crate::sync::join_all;
 
@@ -51,7 +46,7 @@ impl Redsync {
     ///
     /// May be dropped at any point. Nothing changes on the nodes.
     pub async fn job(&self, name: impl AsRef<str>) -> Result<Option<Job>, Error> {
-        self.read_named_job(name.as_ref()).await?.pop().transpose()
+        self.read_jobs([name.as_ref()]).await?.pop().transpose()
     }
 
     /// Returns the [jobs](Self::job) whose names match `search`, sorted by name.
@@ -95,19 +90,12 @@ impl Redsync {
         omissions: &mut Vec<String>,
     ) -> Result<Vec<Result<Job, Error>>, Error> {
         let pattern = search.pattern.as_str();
-        if !pattern.contains(['*', '?', '[', '\\']) {
-            return self.read_named_job(pattern).await;
+        if literal_start(pattern) == pattern {
+            return self.read_jobs([pattern]).await;
         }
 
-        // The pattern's literal prefix narrows the scan.
-        let start = pattern
-            .split(['*', '?', '[', '\\'])
-            .next()
-            .unwrap_or_default();
-        let listing = self
-            .list(&Search::matching(format!("{start}*:done:at:[01]"))?)
-            .await?;
-
+        let keys = Search::matching(format!("{}*:done:at:[01]", literal_start(pattern)))?;
+        let listing = self.list(&keys).await?;
         if listing.failures.len() > self.engine.quorum.tolerated() {
             // A proxy cannot scan, but the pattern may be a job's name.
             let is_refusal = |error: &NodeError| matches!(error, NodeError::Failed { .. });
@@ -132,15 +120,12 @@ impl Redsync {
         let names = listing
             .locks
             .iter()
-            .filter_map(|lock| NoteKind::job_of(&lock.name));
+            .filter_map(|lock| scheduled_job_of(&lock.name));
         let names: BTreeSet<&str> = names
             .filter(|name| *name == pattern || search.pattern.matches(name))
+            .filter(|name| LockName::new(name).is_ok())
             .collect();
-        let names: Vec<LockName> = names
-            .into_iter()
-            .filter_map(|name| LockName::new(name).ok())
-            .collect();
-        self.read_jobs(&names).await
+        self.read_jobs(names).await
     }
 
     /// Takes a retired job off the [list](Self::jobs) until it next starts. Its run record stays,
@@ -154,230 +139,83 @@ impl Redsync {
     ///
     /// If dropped midway, the job may be on the list or not.
     pub async fn forget_job(&self, name: impl AsRef<str>) -> Result<bool, Error> {
-        let name = LockName::new(name)?;
-        self.engine.defaults.check_name(&name)?;
-
-        let timeout = self.engine.defaults.query_timeout;
-        let notes = JobNotes::read(&self.engine, &name, timeout).await?;
-        let Some((time, words)) = notes.to_job().and(notes.tombstone()) else {
+        let store = JobStore::for_operator(&self.engine, name.as_ref())?;
+        let history = store.snapshot().await?.complete()?.history;
+        let (Some(_), Some((time, attempt))) = (history.baseline(), history.tombstone()) else {
             return Ok(false);
         };
-
-        let writer = NoteWriter::new(&self.engine, &name, time, timeout);
-        writer.write(NoteKind::Planned, &words).await?;
+        store.forget(time, attempt).await?;
         Ok(true)
     }
 }
 
 impl Redsync {
-    async fn read_named_job(&self, name: &str) -> Result<Vec<Result<Job, Error>>, Error> {
-        let name = LockName::new(name)?;
-        self.engine.defaults.check_name(&name)?;
-        self.read_jobs(&[name]).await
-    }
+    /// Reads the jobs with these `names`, and leaves out those that are not listed.
+    async fn read_jobs(
+        &self,
+        names: impl IntoIterator<Item = &str>,
+    ) -> Result<Vec<Result<Job, Error>>, Error> {
+        let stores = names
+            .into_iter()
+            .map(|name| JobStore::for_operator(&self.engine, name));
+        let stores = stores.collect::<Result<Vec<_>, _>>()?;
 
-    async fn read_jobs(&self, names: &[LockName]) -> Result<Vec<Result<Job, Error>>, Error> {
-        let all = self.settled_notes(names).await?.into_iter();
-        let jobs = all.map(|notes| notes.map(|notes| notes.to_job()));
+        let mut snapshots = Vec::with_capacity(stores.len());
+        for batch in stores.chunks(BATCH_SIZE) {
+            for snapshot in join_all(batch.iter().map(JobStore::snapshot)).await {
+                match snapshot.and_then(|snapshot| snapshot.complete()) {
+                    Err(error) if !is_about_other_data(&error) => return Err(error),
+                    snapshot => snapshots.push(snapshot),
+                }
+            }
+        }
+
+        let mut suspects = Vec::new();
+        for (store, snapshot) in stores.iter().zip(&mut snapshots) {
+            match snapshot {
+                Ok(snapshot) if snapshot.history.lacks_outcome() => {
+                    suspects.push((store, snapshot));
+                }
+                _ => {}
+            }
+        }
+        if !suspects.is_empty() {
+            self.engine.clock.sleep(OUTCOME_DELAY).await;
+        }
+        for batch in suspects.chunks_mut(BATCH_SIZE) {
+            let mut reads = Vec::new();
+            for (store, snapshot) in batch {
+                reads.push(store.confirm_crash(snapshot));
+            }
+            join_all(reads)
+                .await
+                .into_iter()
+                .collect::<Result<(), _>>()?;
+        }
+
+        let jobs = stores.into_iter().zip(snapshots);
+        let jobs = jobs.map(|(store, snapshot)| Ok(Job::new(store.job, &snapshot?)));
         Ok(jobs.filter_map(Result::transpose).collect())
     }
+}
 
-    /// Reads the notes of each job, and again if an outcome may be on its way.
-    pub(super) async fn settled_notes(
-        &self,
-        names: &[LockName],
-    ) -> Result<Vec<Result<JobNotes, Error>>, Error> {
-        let mut all = self.read_notes_in_batches(names).await?;
+/// Returns the part of `pattern` before its first special character. It narrows a scan.
+pub(super) fn literal_start(pattern: &str) -> &str {
+    pattern
+        .split(['*', '?', '[', '\\'])
+        .next()
+        .unwrap_or_default()
+}
 
-        // An outcome is written concurrently with the lock's release, so a missing one may be on
-        // its way.
-        let mut suspects: Vec<_> = all
-            .iter_mut()
-            .flatten()
-            .filter(|notes| notes.lacks_outcome())
-            .collect();
-        if !suspects.is_empty() {
-            let clock = &self.engine.clock;
-            clock.sleep(OUTCOME_DELAY).await;
-
-            let names: Vec<LockName> = suspects.iter().map(|notes| notes.name.clone()).collect();
-            for (first, second) in suspects
-                .iter_mut()
-                .zip(self.read_notes_in_batches(&names).await?)
-            {
-                let mut second = second?;
-                if second.crashed_start().is_some() {
-                    // A frequent job may be at the end of yet another attempt. Only the first one
-                    // has had time to leave its outcome.
-                    second.started = first.started.take();
-                }
-                **first = second;
-            }
-        }
-
-        Ok(all)
-    }
-
-    async fn read_notes_in_batches(
-        &self,
-        names: &[LockName],
-    ) -> Result<Vec<Result<JobNotes, Error>>, Error> {
-        let mut all = Vec::with_capacity(names.len());
-        for batch in names.chunks(BATCH_SIZE) {
-            for notes in
-                join_all(batch.iter().map(|name| {
-                    JobNotes::read(&self.engine, name, self.engine.defaults.query_timeout)
-                }))
-                .await
-            {
-                match notes {
-                    Err(error) if !is_about_other_data(&error) => return Err(error),
-                    notes => all.push(notes),
-                }
-            }
-        }
-        Ok(all)
-    }
+/// Returns the job, if `name` is that of an entry, or of the run record of a scheduled time.
+pub(super) fn scheduled_job_of(name: &LockName) -> Option<&str> {
+    EntryKind::job_of(name).or(ScheduledTime::job_of(name))
 }
 
 /// Returns true if a key holds another type of data, which affects no other job.
 fn is_about_other_data(error: &Error) -> bool {
-    let is_wrong_type = |error: &NodeError| error.has_code("WRONGTYPE");
-    matches!(error, Error::NoQuorum { nodes, .. } if nodes.iter().any(is_wrong_type))
-}
-
-fn is_denial(error: &Error) -> bool {
-    let mut nodes = error.nodes().iter();
-    nodes.any(|node| node.remedy() == Some(Remedy::Access))
-}
-
-impl JobNotes {
-    /// Reads all keys of `job` in one round trip.
-    pub(crate) async fn read(
-        engine: &Arc<Engine>,
-        job: &LockName,
-        timeout: Duration,
-    ) -> Result<Self, Error> {
-        engine.enter_runtime()?;
-        let now = Duration::from_micros(engine.clock.wall_micros());
-
-        let record = async |index: usize| {
-            let name = ScheduledTime::names(job).map(|names| names[index].clone());
-            let snapshots = read_key(engine, job, name, timeout).await?;
-            Ok::<_, Error>(latest_note(snapshots, |_| true))
-        };
-
-        // Notes for future times would hide all later ones. A record for such a time counts,
-        // because it keeps the job from running.
-        let note = async |kind: NoteKind| {
-            let snapshots = read_key(engine, job, kind.name(job), timeout).await?;
-
-            // This machine's clock may be the wrong one.
-            let clocks = snapshots.iter().filter_map(|snapshot| snapshot.micros);
-            let now = clocks.map(Duration::from_micros).fold(now, Duration::max);
-            Ok::<_, Error>(latest_note(snapshots, |note| !is_in_future(note, now)))
-        };
-
-        // As for a call of the job, a key that cannot be read has no order.
-        let order = async |index: usize| {
-            let name = Order::names(job).map(|names| names[index].clone());
-            let snapshots = match read_key(engine, job, name, timeout).await {
-                Err(error) if is_about_other_data(&error) || is_denial(&error) => Vec::new(),
-                snapshots => snapshots?,
-            };
-            let stored = |snapshot: &Look| StoredOrder::in_lease(snapshot.holder.as_ref());
-            Ok::<_, Error>(StoredOrder::merged(snapshots.iter().map(stored)))
-        };
-
-        // An error must not drop the other requests, which would count as unanswered.
-        let (lock, first_record, second_record, planned, started, succeeded, failed, orders) = tokio::join!(
-            read_key(engine, job, Ok(job.clone()), timeout),
-            record(0),
-            record(1),
-            note(NoteKind::Planned),
-            note(NoteKind::Started),
-            note(NoteKind::Succeeded),
-            note(NoteKind::Failed),
-            join_all([0, 1].map(order)),
-        );
-
-        let holders: Vec<_> = lock?.into_iter().map(|snapshot| snapshot.holder).collect();
-        let answers: Vec<_> = holders.iter().map(Option::as_ref).collect();
-        let holder = match LockState::from_answers(engine.quorum, &answers) {
-            LockState::Held(holder) => Some(holder),
-            LockState::Free => None,
-            // A node that has the lease may be down or slow.
-            LockState::Contended | LockState::Unknown => holders.into_iter().flatten().next(),
-        };
-
-        let order = StoredOrder::merged(orders.into_iter().collect::<Result<Vec<_>, _>>()?);
-        let is_valid = |record: &Note| !order.order.voids(token_id(record.holder.token()));
-        let records = [first_record?, second_record?].map(|record| record.filter(is_valid));
-        Ok(Self {
-            name: job.clone(),
-            now,
-            holder,
-            has_earlier_record: records.iter().all(Option::is_some),
-            record: records
-                .into_iter()
-                .flatten()
-                .max_by_key(|record| record.scheduled.time),
-            planned: planned?,
-            started: started?,
-            succeeded: succeeded?,
-            failed: failed?,
-            order,
-        })
-    }
-}
-
-/// Returns the latest of the nodes' notes that `counts`. An attempt's own outcome beats its crash.
-fn latest_note(snapshots: Vec<Look>, counts: impl Fn(&Note) -> bool) -> Option<Note> {
-    snapshots
-        .into_iter()
-        .filter_map(|snapshot| Note::parse(snapshot.holder?))
-        .filter(counts)
-        .max_by_key(|note| (note.scheduled.time, note.holder.since(), !note.is_crash()))
-}
-
-/// Returns what the first majority of nodes to reply stores under `name`. A slow minority delays
-/// nothing.
-async fn read_key(
-    engine: &Arc<Engine>,
-    job: &LockName,
-    name: Result<LockName, InvalidOption>,
-    timeout: Duration,
-) -> Result<Vec<Look>, Error> {
-    // A job whose name leaves no room for a note has none.
-    let Some(name) = name
-        .ok()
-        .filter(|name| engine.defaults.check_name(name).is_ok())
-    else {
-        return Ok(Vec::new());
-    };
-    engine.connect(Some(&name)).await;
-
-    let mut replies = engine.inspect(&name, engine.all_nodes(), timeout);
-    if is_job_note(&name) || Order::job_of(&name).is_some() {
-        replies = replies.may_be_denied();
-    }
-
-    let mut snapshots = Vec::new();
-    let mut errors = Vec::new();
-    while snapshots.len() < engine.quorum.majority() {
-        match replies.next().await {
-            Some((_, Ok(snapshot))) => snapshots.push(snapshot),
-            Some((_, Err(error))) => errors.push(error),
-            None => return Err(engine.no_quorum(Some(job.clone()), Operation::Inspect, errors)),
-        }
-    }
-
-    engine.finish_soon(replies.finish());
-    Ok(snapshots)
+    error.nodes().iter().any(|node| node.has_code("WRONGTYPE"))
 }
 
 /// How many jobs are read concurrently. With more, their requests would queue up and time out.
 const BATCH_SIZE: usize = 32;
-
-/// How long the outcome of an attempt may take to arrive after its lock is free.
-const OUTCOME_DELAY: Duration = Duration::from_secs(1);

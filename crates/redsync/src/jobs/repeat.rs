@@ -1,10 +1,12 @@
-//! Implements a job with a schedule, and the loop that calls it at each time.
+//! Implements the loop that calls a job at each scheduled time.
 //!
-//! The loop sleeps until the next time, and then calls the job as any other caller would. It logs
-//! failures and goes on. Only the stop signal, a shutdown or an invalid option ends it.
+//! The loop sleeps until the next time, and then calls the job as any other caller would. In between, it reads the
+//! job once a minute. That keeps its gauge and its local record up to date, lists the job again if the nodes have
+//! lost it, and shows whether the time has become due again. It logs failures and goes on. Only the stop signal, a
+//! shutdown or an invalid option ends it.
 
 use std::fmt::Display;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,87 +14,20 @@ use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
-use super::due_gauge::DueGauge;
-use super::notes::NoteWriter;
-use super::orders::Draft;
-use super::run_records::{JobStatus, RunRecords};
+use super::local_record::InProcess;
+use super::once::Cadence;
+use super::run::attempt::loss_reason;
+use super::run::call::Call;
 use super::schedule::Schedule;
-use super::turn::loss_note;
-use super::{Cadence, Once, Turn};
+use super::{Once, SkipReason, Turn};
 use crate::clock::{Clock, SystemClock, timeout_at};
+use crate::engine::Engine;
 use crate::error::{Error, ErrorKind, Lost};
 use crate::events::{self, JobLabels};
-use crate::jobs::job_state::Job;
 use crate::lock::pinned_work::pinned;
 use crate::primitives::stop::Stop;
-use crate::protocol::{InvalidOption, LockName, ScheduledTime};
+use crate::protocol::{InvalidOption, Registration, Run, ScheduledTime, Status, token_id};
 use crate::redsync::Redsync;
-
-/// # Jobs with a schedule
-impl Redsync {
-    /// Returns the job called `name`, which runs once at each time of `schedule`.
-    /// [`repeat`](Once::repeat) calls it at these times. With another scheduler, call
-    /// [`run`](Once::run).
-    ///
-    /// The schedule uses crontab syntax: `30 2 * * *` or `@daily`, optionally with seconds in
-    /// front. Its time zone comes from a prefix such as `TZ=Europe/Berlin `, or else from the
-    /// variable `TZ`, or else from the system. `L` is the last day of the month, `mon#1` its first
-    /// Monday, and `friL` its last Friday. Sunday is 0 or 7. With a `?` or a year, as in Quartz,
-    /// write weekdays as names: numbers that mean other days there are an error.
-    ///
-    /// A call normally counts for the most recent scheduled time. If it comes just before the next
-    /// scheduled time, it counts for that one instead. The margin is 30 s or a tenth of the gap
-    /// between the two times, whichever is shorter.
-    ///
-    /// A new job with `L` or `#` does not make up a time that is over 23 hours older than its first
-    /// call. It returns `None` until its next time, unless you set
-    /// [`run_if_unknown(true)`](Once::run_if_unknown). Later times are made up on any day.
-    ///
-    /// The job runs under the lock `name`. An invalid name or schedule is an error when the job
-    /// first begins, and also from [`is_done`](Once::is_done), which checks it at startup. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job)
-    /// reads it.
-    #[doc(alias = "cron")]
-    pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
-        let mut mutex = self.mutex(name);
-        mutex.options.wait.is_client_default = true;
-
-        let schedule = Schedule::parse(schedule.as_ref()).map(Arc::new);
-        let schedule_text = schedule
-            .as_ref()
-            .map_or_default(|schedule| schedule.text.clone());
-
-        Once {
-            schedule_text,
-            ..Once::new(mutex, Cadence::Schedule(schedule))
-        }
-    }
-}
-
-/// Returns the first `count` times of `schedule` after `now`, each also formatted in the schedule's
-/// time zone. The `redsync` command uses this.
-///
-/// # Errors
-///
-/// [`Error::InvalidOption`] for an invalid schedule.
-#[doc(hidden)]
-pub fn next_times(
-    schedule: &str,
-    now: Duration,
-    count: usize,
-) -> Result<Vec<(Duration, String)>, Error> {
-    let schedule = Schedule::parse(schedule)?;
-    let times = std::iter::successors(Some(schedule.latest(now)?), |time| {
-        schedule.after(*time).ok()
-    });
-    let with_local_time = |time: ScheduledTime| {
-        (
-            Duration::from_secs(time.until),
-            schedule.local_time(time.until),
-        )
-    };
-
-    Ok(times.take(count).map(with_local_time).collect())
-}
 
 /// # Running the job at each scheduled time
 impl Once {
@@ -119,12 +54,14 @@ impl Once {
     ///
     /// * If the work fails or panics, the loop logs that and goes on, and each other machine tries
     ///   that time once. If the nodes fail, the loop retries until the next time.
-    /// * Until a time has succeeded, the loop looks for a [retry](Redsync::retry_job) at least once a minute.
+    /// * The loop reads the job at least once a minute. So it obeys a [retry](Redsync::retry_job) within that
+    ///   time, and lists the job again if the nodes have lost it.
     /// * While another machine runs the job, this one stands by until the next time. A
     ///   [`wait`](Once::wait) on the job limits that. The default `wait` of the client does not.
     /// * After `stop`, work that is already running still finishes.
     /// * If the latest scheduled time has not run, the loop runs it at its start, so a deployment
-    ///   loses no run. A job that has never run with this schedule waits for its next time.
+    ///   loses no run. A job that has never run with this schedule waits for its next time. So does a
+    ///   job that runs at most once, if the nodes have lost it: it is [unknown](crate::inspect::JobState::Unknown).
     /// * Runs never overlap. Of the times that pass during a run, only the latest runs afterwards.
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
@@ -153,7 +90,7 @@ impl Once {
 
         let repeating = async {
             while let Some(turn) = repeat_loop.next_turn().await? {
-                let unstarted = turn.record.unstarted();
+                let unstarted = turn.attempt.unstarted();
                 let working = async {
                     unstarted.begin();
                     work(turn.scheduled()).await
@@ -207,28 +144,40 @@ impl RunFailure {
 
 /// The state of [`Once::repeat`], which its blocking form shares.
 pub(crate) struct RepeatLoop {
-    job: Once,
+    job: Arc<Once>,
     schedule: Arc<Schedule>,
     stop: Stop,
-    labels: Arc<JobLabels>,
-    /// The time that the loop has last called the job for.
-    last: Option<ScheduledTime>,
-    /// The metric with the time of the run that is due. Operators alert if it lies in the past.
-    gauge: DueGauge,
-    /// The number of the last retry that the loop has acted on.
-    retried: u64,
+    labels: JobLabels,
+    /// `None` until the loop has started.
+    round: Option<Round>,
+    /// The value of the gauge: the first scheduled time since the last success. Operators alert if it is long past.
+    due: Option<u64>,
 }
 
-/// The scheduled time that the loop calls the job for.
+/// What the loop knows about the latest scheduled time.
 #[derive(Clone, Copy)]
 struct Round {
     time: ScheduledTime,
-    /// True if the loop starts, so that this time is past, and may have been missed.
-    is_first: bool,
-    /// The number of the retry that it is for, or 0.
-    retried: u64,
+    /// The status that the loop has last seen.
+    seen: Option<Status>,
+    /// Set once the loop is done with the time, to the number of the last retry. Only a later one reopens it.
+    closed_at: Option<u64>,
+    /// True until the first read, if the time had come before the loop started.
+    is_start: bool,
 }
 
+impl Round {
+    const fn new(time: ScheduledTime, is_start: bool) -> Self {
+        Self {
+            time,
+            seen: None,
+            closed_at: None,
+            is_start,
+        }
+    }
+}
+
+/// # Waiting for a turn
 impl RepeatLoop {
     pub(crate) fn new(job: &Once, stop: Stop) -> Result<Self, Error> {
         let Cadence::Schedule(schedule) = &job.cadence else {
@@ -236,26 +185,21 @@ impl RepeatLoop {
                 .with_fix("create it with once_at")
                 .into());
         };
-        let schedule = schedule.clone()?;
-
-        let records = job.records()?;
-        let prefix = records.engine.defaults.prefix.as_ref();
-        let labels = Arc::new(JobLabels::new(
-            &records.job,
-            prefix.map(|prefix| prefix.as_str()),
-        ));
+        let store = Call::new(job)?.store;
+        let prefix = store.engine.defaults.prefix.as_ref();
 
         let mut job = job.clone();
         job.mutex.options.wait = job.mutex.options.wait.for_standby();
-        let gauge = DueGauge::new(job.clone(), Arc::clone(&labels));
+        job.local
+            .0
+            .get_or_insert_with(|| Arc::new(InProcess::default()));
         Ok(Self {
-            job,
-            schedule,
+            job: Arc::new(job),
+            schedule: schedule.clone()?,
             stop,
-            labels,
-            last: None,
-            gauge,
-            retried: 0,
+            labels: JobLabels::new(&store.job, prefix.map(|prefix| prefix.as_str())),
+            round: None,
+            due: None,
         })
     }
 
@@ -264,8 +208,7 @@ impl RepeatLoop {
         match self.wait_for_turn().await {
             Err(Error::ShutDown) => {
                 // The system clock also ends the wait, because a test's clock may stand still.
-                let engine = &self.job.mutex.redsync.engine;
-                let stop = engine.timeout(STOP_GRACE, self.stop.requested());
+                let stop = self.engine().timeout(STOP_GRACE, self.stop.requested());
                 match timeout_at(&SystemClock, Some(SystemClock.now() + STOP_GRACE), stop).await {
                     Some(Some(())) => Ok(None),
                     _ => Err(Error::ShutDown),
@@ -277,34 +220,249 @@ impl RepeatLoop {
 
     async fn wait_for_turn(&mut self) -> Result<Option<Turn>, Error> {
         loop {
-            let next_time = async {
+            let (job, schedule) = (Arc::clone(&self.job), Arc::clone(&self.schedule));
+            let last = self.round.map(|round| round.time);
+            let stopped = self.stopped();
+            let waiting = async {
                 tokio::select! {
                     biased;
-                    next = self.next_time() => next,
-                    retry = Box::pin(self.next_retry()) => Ok(retry),
-                    never = self.gauge.follow_outcome() => never,
+                    round = next_round(&job, &schedule, last) => round,
+                    round = Box::pin(self.watch()) => Ok(round),
                 }
             };
-            let Some(round) = self.unless_stopped(next_time).await? else {
+            let Some(mut round) = unless(stopped, waiting).await? else {
                 return Ok(None);
             };
-            let time = round.time;
-            (self.last, self.retried) = (Some(time), round.retried);
 
-            if let Some(turn) = self.call_with_retries(round).await? {
-                self.retried = self.retried.max(turn.record.records.order().retried());
-                events::job_started(&self.labels, time.time);
-                return Ok(Some(turn));
+            let turn = Box::pin(self.call_with_retries(&mut round)).await?;
+            self.round = Some(round);
+            if turn.is_some() {
+                events::job_started(&self.labels, round.time.time);
+                return Ok(turn);
             }
         }
     }
 
+    /// Reads the job again and again, until its time must be called once more.
+    async fn watch(&mut self) -> Round {
+        let Some(mut round) = self.round else {
+            return std::future::pending().await;
+        };
+        // Each job has its own second of the minute, so that many loops do not read at once.
+        let phase = Duration::from_millis(token_id(self.job.mutex.name()).into());
+        let mut backoff = MIN_BACKOFF;
+        loop {
+            let clock = &self.engine().clock;
+            let into_minute = (Duration::from_nanos(clock.now().as_nanos()) + phase).as_millis()
+                % READ_INTERVAL.as_millis();
+            let mut sleep = READ_INTERVAL - Duration::from_millis(into_minute as u64);
+            // While the gauge is behind, an outcome may come at any moment.
+            if self.due.is_some_and(|due| due <= round.time.time) {
+                sleep = sleep.min(backoff);
+                backoff = (backoff * 2).min(READ_INTERVAL);
+            }
+            clock.sleep(sleep).await;
+
+            if self.read(&mut round).await.unwrap_or(false) {
+                return round;
+            }
+        }
+    }
+
+    /// Reads the job, and acts on what it shows. Returns true if the loop must call the job.
+    async fn read(&mut self, round: &mut Round) -> Result<bool, Error> {
+        let time = round.time;
+        let call = Call::for_run(Arc::clone(&self.job), Run::Scheduled(time))?;
+        let mut snapshot = call.snapshot(self.engine().defaults.query_timeout).await?;
+        // This machine's clock is wrong. A call fails and says so, and the loop must not report the job as healthy.
+        if time.is_far_ahead_of(snapshot.clock) {
+            self.set_gauge(self.due.unwrap_or(time.time));
+            return Ok(round.is_start);
+        }
+        let mut timeline = call.timeline(&snapshot);
+        (self.job.local).change(|local| local.order = timeline.local_record(time).order);
+
+        // A loop that starts with a new schedule lists it at once. Later, it must not fight a newer deployment.
+        let history = timeline.history();
+        let is_listed = if round.is_start {
+            let has_schedule = history
+                .baseline()
+                .is_some_and(|it| it.scheduled.schedule == time.schedule);
+            has_schedule && history.schedule().is_some() || timeline.is_open(time)
+        } else {
+            history.registration.is_some() || history.last_attempt().is_some()
+        };
+        let due = self.due.unwrap_or(time.time);
+        let registration = match timeline.lost_runs(time, self.job.at_most_once, round.seen, due) {
+            None if !is_listed => Some(Registration {
+                after: time,
+                lost: None,
+            }),
+            lost_runs => lost_runs,
+        };
+        if let Some(registration) = registration {
+            call.register(registration, &mut snapshot).await;
+            timeline = call.timeline(&snapshot);
+        }
+
+        // The nodes may have lost for how long the job has been failing.
+        let listed = timeline.summary().map_or(time.until, |summary| summary.due);
+        self.set_gauge(if listed <= time.time {
+            listed.min(due)
+        } else {
+            listed
+        });
+
+        let status = timeline.status(time);
+        let order = timeline.order();
+        let retried = if order.retries(time) {
+            order.retried()
+        } else {
+            0
+        };
+        let must_call = timeline.is_open(time) && round.closed_at.is_none_or(|it| retried > it);
+        if must_call || matches!(status, Status::Succeeded | Status::Recorded) {
+            round.closed_at = round.closed_at.max(Some(retried));
+        }
+        (round.seen, round.is_start) = (Some(status), false);
+        Ok(must_call)
+    }
+
+    fn set_gauge(&mut self, due: u64) {
+        self.due = Some(due);
+        events::job_due(&self.labels, due);
+    }
+
+    /// Completes with `Ok` at the stop, and with an error at a shutdown.
+    fn stopped(&self) -> impl Future<Output = Result<(), Error>> + use<> {
+        let (stop, engine) = (self.stop.clone(), Arc::clone(self.engine()));
+        async move {
+            tokio::select! {
+                biased;
+                () = stop.requested() => Ok(()),
+                () = engine.wait_for_shutdown() => Err(Error::ShutDown),
+            }
+        }
+    }
+
+    fn engine(&self) -> &Arc<Engine> {
+        &self.job.mutex.redsync.engine
+    }
+}
+
+/// # Calling the job
+impl RepeatLoop {
+    /// Calls the job for one round. While the nodes fail, retries with backoff until the next time.
+    async fn call_with_retries(&mut self, round: &mut Round) -> Result<Option<Turn>, Error> {
+        let time = Duration::from_secs(round.time.time);
+        let mut backoff = MIN_BACKOFF;
+        loop {
+            let error = match self.call(round).await {
+                Err(error) if !matches!(error.kind(), ErrorKind::Invalid | ErrorKind::ShutDown) => {
+                    error
+                }
+                ended => return ended,
+            };
+            events::scheduled_run_not_started(self.job.mutex.name(), time, &error);
+
+            if let Error::Taken { .. }
+            | Error::NoQuorum {
+                is_job_in_doubt: true,
+                ..
+            } = error
+            {
+                round.closed_at.get_or_insert(0);
+                return Ok(None);
+            }
+            if self.job.wall_clock() + backoff >= Duration::from_secs(round.time.until) {
+                return Ok(None);
+            }
+
+            let sleep = self.engine().clock.sleep(backoff);
+            let sleeping = async {
+                sleep.await;
+                Ok(())
+            };
+            let is_stopped = unless(self.stopped(), sleeping).await?.is_none();
+            let is_clock_set_back = self.job.wall_clock() < time;
+            if is_stopped || is_clock_set_back {
+                return Ok(None);
+            }
+            backoff = (backoff * 2).min(READ_INTERVAL);
+        }
+    }
+
+    /// As [`Once::begin`]. Also returns `None` after the stop.
+    async fn call(&mut self, round: &mut Round) -> Result<Option<Turn>, Error> {
+        if round.is_start && unless(self.stopped(), self.read_at_start(round)).await? != Some(true)
+        {
+            return Ok(None);
+        }
+
+        let call = Call::for_run(Arc::clone(&self.job), Run::Scheduled(round.time))?;
+        let step = match unless(self.stopped(), call.arrive_and_lock()).await? {
+            // The stop does not cut this short: the run may be recorded before it starts.
+            Some(Ok(locked)) => locked.begin().await?,
+            Some(Err(reason)) => Err(reason),
+            None => return Ok(None),
+        };
+
+        match step {
+            Ok(turn) => {
+                round.closed_at = round.closed_at.max(Some(turn.attempt.retried()));
+                return Ok(Some(turn));
+            }
+            // A record proves a success, unless it precedes the work.
+            Err(SkipReason::Ran(_)) if !self.job.at_most_once => {
+                round.closed_at.get_or_insert(0);
+                round.seen = Some(Status::Succeeded);
+                self.set_gauge(round.time.until);
+            }
+            Err(reason) => {
+                if let SkipReason::InDoubt = reason {
+                    round.closed_at.get_or_insert(0);
+                }
+                // Only for the gauge. If the time is due again already, the next read finds that.
+                let mut copy = *round;
+                match unless(self.stopped(), self.read(&mut copy)).await {
+                    Ok(Some(false)) => *round = copy,
+                    Err(Error::ShutDown) => return Err(Error::ShutDown),
+                    _ => {}
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// As [`read`](Self::read). If the nodes fail or hang, reports the time as due, because it may have been missed.
+    /// To report it without asking them would clear the alert for an older time at each restart.
+    async fn read_at_start(&mut self, round: &mut Round) -> Result<bool, Error> {
+        let (engine, time) = (Arc::clone(self.engine()), round.time.time);
+        let labels = self.labels.clone();
+        let mut reading = pin!(self.read(round));
+        let answer = engine.timeout(Redsync::QUERY_TIMEOUT, &mut reading).await;
+        if !matches!(answer, Some(Ok(_))) {
+            events::job_due(&labels, time);
+        }
+        match answer {
+            Some(answer) => answer,
+            None => reading.await,
+        }
+    }
+
     /// Ends `turn`. A `failure` is logged, because the loop goes on.
-    pub(crate) async fn end_turn(&self, turn: Turn, failure: Option<RunFailure>) {
+    pub(crate) async fn end_turn(&mut self, turn: Turn, failure: Option<RunFailure>) {
+        if let Some(round) = &mut self.round {
+            round.seen = Some(if failure.is_some() {
+                Status::Failed
+            } else {
+                Status::Succeeded
+            });
+        }
         let Some(failure) = failure else {
-            if let Some(log) = &turn.record.log {
-                events::job_succeeded(&self.labels, log.time(), log.took());
-                self.gauge.set(log.time().until);
+            if let (Some(round), Some(log)) = (self.round, &turn.attempt.log) {
+                events::job_succeeded(&self.labels, round.time, log.took());
+                self.set_gauge(round.time.until);
             }
             return events::released_after_work(turn.finish().await);
         };
@@ -312,242 +470,62 @@ impl RepeatLoop {
         let (error, reason) = match failure {
             RunFailure::Error(error) => (error, Turn::ERROR.to_owned()),
             RunFailure::Panic => ("it panicked".to_owned(), "it panicked".to_owned()),
-            RunFailure::Lost(lost) => (lost.to_string(), loss_note(&lost)),
+            RunFailure::Lost(lost) => (lost.to_string(), loss_reason(&lost)),
         };
         events::scheduled_run_failed(&self.labels, turn.scheduled(), &error);
 
-        // This waits for the note, because the program may end with the loop. If the release
-        // fails, the lock expires.
-        let _ = turn.fail(&reason).await;
+        // This waits until the failure is stored, because the program may end with the loop. If the release fails,
+        // the lock expires.
+        _ = turn.fail(&reason).await;
     }
+}
 
-    /// Sleeps until the scheduled time that follows `self.last`, then returns the most recent
-    /// scheduled time. Returns at once if the loop is starting, or starting over because the clock was
-    /// set back.
-    async fn next_time(&self) -> Result<Round, Error> {
-        let clock = &self.job.mutex.redsync.engine.clock;
-        let Some(mut last) = self.last else {
-            return self.first_round(self.job.wall_clock());
-        };
+/// Sleeps until the scheduled time that follows `last`, and returns the round of the most recent one. Returns at
+/// once if the loop is starting, or starting over because the clock was set back.
+async fn next_round(
+    job: &Once,
+    schedule: &Schedule,
+    last: Option<ScheduledTime>,
+) -> Result<Round, Error> {
+    let clock = &job.mutex.redsync.engine.clock;
+    let Some(mut last) = last else {
+        return Ok(Round::new(schedule.latest(job.wall_clock())?, true));
+    };
 
-        loop {
-            let now = self.job.wall_clock();
-            if now + ScheduledTime::TOLERANCE < Duration::from_secs(last.time) {
-                // The clock was far ahead, and has been corrected. The loop starts over, and so
-                // catches up on the latest time.
-                return self.first_round(now);
-            }
-            if now.as_secs() < last.time {
-                last = self.schedule.latest(now)?;
-            }
-
-            if now.as_secs() >= last.until {
-                let next = self.schedule.after(last)?;
-                let latest = if now.as_secs() < next.until {
-                    next
-                } else {
-                    self.schedule.latest(now)?
-                };
-                return Ok(Round {
-                    time: latest,
-                    is_first: false,
-                    retried: 0,
-                });
-            }
-
-            let left = Duration::from_secs(last.until) - now;
-            let sleep = if clock.may_be_set() {
-                left.min(MAX_SLEEP)
-            } else {
-                left
-            };
-            clock.sleep(sleep).await;
+    loop {
+        let now = job.wall_clock();
+        if last.is_far_ahead_of(now) {
+            return Ok(Round::new(schedule.latest(now)?, true));
         }
+        if now.as_secs() < last.time {
+            last = schedule.latest(now)?;
+        }
+        if now.as_secs() >= last.until {
+            return Ok(Round::new(schedule.latest(now)?, false));
+        }
+
+        // Someone may set the wall clock meanwhile.
+        let left = Duration::from_secs(last.until) - now;
+        clock.sleep(left.min(READ_INTERVAL)).await;
     }
+}
 
-    fn first_round(&self, now: Duration) -> Result<Round, Error> {
-        Ok(Round {
-            time: self.schedule.latest(now)?,
-            is_first: true,
-            retried: 0,
-        })
-    }
-
-    /// Completes when an operator has ordered a retry of the last time. Polls with backoff, but only
-    /// while that time has not succeeded.
-    async fn next_retry(&self) -> Round {
-        let (mutex, mut backoff) = (&self.job.mutex, MIN_BACKOFF);
-        let engine = &mutex.redsync.engine;
-
-        while let Some(time) = self.last.filter(|time| self.gauge.is_behind(*time)) {
-            engine.clock.sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_SLEEP);
-
-            if let Ok(job) = LockName::new(mutex.name())
-                && let Ok(draft) = Draft::read(engine, &job).await
-                && let order = draft.stored.order
-                && order.retries(time)
-                && order.retried() > self.retried
-            {
-                return Round {
-                    time,
-                    is_first: false,
-                    retried: order.retried(),
-                };
-            }
-        }
-        pending().await
-    }
-
-    /// Calls the job for one round. While the nodes fail, retries with backoff until the next time.
-    async fn call_with_retries(&self, round: Round) -> Result<Option<Turn>, Error> {
-        let time = round.time;
-        let job = Once {
-            cadence: Cadence::Time(time),
-            ..self.job.clone()
-        };
-        let clock = &job.mutex.redsync.engine.clock;
-
-        let mut backoff = MIN_BACKOFF;
-        loop {
-            let error = match self.call(&job, round).await {
-                Ok(turn) => return Ok(turn),
-                Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::ShutDown) => {
-                    return Err(error);
-                }
-                Err(error) => error,
-            };
-
-            events::scheduled_run_not_started(
-                job.mutex.name(),
-                Duration::from_secs(time.time),
-                &error,
-            );
-
-            let is_final = matches!(
-                error,
-                Error::Taken { .. }
-                    | Error::NoQuorum {
-                        is_job_in_doubt: true,
-                        ..
-                    }
-            );
-            if is_final || job.time_until_next().unwrap_or_default() <= backoff {
-                return Ok(None);
-            }
-
-            let sleeping = async {
-                clock.sleep(backoff).await;
-                Ok(())
-            };
-            let is_stopped = self.unless_stopped(sleeping).await?.is_none();
-            let is_clock_set_back = job.wall_clock().as_secs() < time.time;
-            if is_stopped || is_clock_set_back {
-                return Ok(None);
-            }
-            backoff = (backoff * 2).min(MAX_SLEEP);
-        }
-    }
-
-    /// As [`Once::begin`]. Also returns `None` after the stop.
-    async fn call(&self, job: &Once, round: Round) -> Result<Option<Turn>, Error> {
-        let Round { time, is_first, .. } = round;
-        if is_first {
-            let must_catch_up = self.unless_stopped(self.start(job, time)).await?;
-            if !must_catch_up.unwrap_or(false) {
-                return Ok(None);
-            }
-        }
-        let Some(locked) = self.unless_stopped(job.call_and_lock()).await? else {
-            return Ok(None);
-        };
-
-        // The stop does not cut this short: the run may be recorded before it starts.
-        let turn = match locked {
-            Some((call, guard, limit)) => call.turn_under_own_lock(guard, limit).await?,
-            None => None,
-        };
-        if turn.is_none() {
-            let reporting = async {
-                self.gauge.report_skip(time).await;
-                Ok(())
-            };
-            self.unless_stopped(reporting).await?;
-        }
-        Ok(turn)
-    }
-
-    /// As [`plan_first_round`](Self::plan_first_round). If the nodes fail or hang, reports `time`
-    /// as due, because it may have been missed. Reporting it without asking them would clear the alert
-    /// for an older time at each restart.
-    async fn start(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
-        let engine = &job.mutex.redsync.engine;
-        let mut asking = Box::pin(self.plan_first_round(job, time));
-        let answer = engine.timeout(Redsync::QUERY_TIMEOUT, &mut asking).await;
-        if !matches!(answer, Some(Ok(_))) {
-            self.gauge.set(time.time);
-        }
-        match answer {
-            Some(answer) => answer,
-            None => asking.await,
-        }
-    }
-
-    /// Reports a missed run, or else announces the schedule. Returns true if a run was missed, so
-    /// that the loop must catch up by running the job for `time`.
-    async fn plan_first_round(&self, job: &Once, time: ScheduledTime) -> Result<bool, Error> {
-        let records = job.clone().run_if_unknown(true).records()?;
-        // A new job or schedule has missed no time.
-        let missed = match records.query(None).await? {
-            JobStatus::Due(due) => due.missed_since,
-            JobStatus::Done(_) => None,
-        };
-        if let Some(missed) = missed {
-            self.gauge.report_missed(missed).await;
-        } else {
-            let known = self.announce_schedule(&records, time).await;
-            self.gauge.report_due(known, time);
-        }
-        Ok(missed.is_some())
-    }
-
-    /// Lets operators see a new schedule before its first run. Returns what the nodes knew of the
-    /// job, if that still says when it is due.
-    async fn announce_schedule(&self, records: &RunRecords, time: ScheduledTime) -> Option<Job> {
-        let job = &self.job;
-        let known = job.read_job().await;
-        let has_schedule = |known: &Job| known.schedule.as_deref() == Some(&*job.schedule_text);
-        if known.as_ref().is_some_and(has_schedule) {
-            // Another note would hide any run that has been missed since the previous one.
-            return known;
-        }
-
-        // This may fail, like any note.
-        let writer = NoteWriter::for_job(records, time);
-        let _ = writer.planned(&job.schedule_text).await;
-
-        // A run that is overdue stays so under the new schedule.
-        known.filter(|known| known.due < known.next)
-    }
-
-    /// Runs `step`. Returns `None` if the stop comes first, and fails if a shutdown does.
-    async fn unless_stopped<T>(
-        &self,
-        step: impl Future<Output = Result<T, Error>>,
-    ) -> Result<Option<T>, Error> {
-        tokio::select! {
-            biased;
-            () = self.stop.requested() => Ok(None),
-            () = self.job.mutex.redsync.engine.wait_for_shutdown() => Err(Error::ShutDown),
-            output = step => output.map(Some),
-        }
+/// Runs `step`. Returns `None` if the loop is [`stopped`](RepeatLoop::stopped) first.
+async fn unless<T>(
+    stopped: impl Future<Output = Result<(), Error>>,
+    step: impl Future<Output = Result<T, Error>>,
+) -> Result<Option<T>, Error> {
+    tokio::select! {
+        biased;
+        stopped = stopped => stopped.map(|()| None),
+        output = step => output.map(Some),
     }
 }
 
 /// How long after a shutdown a stop still ends the loop without an error.
 const STOP_GRACE: Duration = Duration::from_millis(500);
 
-pub(super) const MIN_BACKOFF: Duration = Duration::from_millis(250);
+const MIN_BACKOFF: Duration = Duration::from_millis(250);
 
-/// The loop reads the wall clock at least this often, because someone may set it.
-pub(super) const MAX_SLEEP: Duration = Duration::from_mins(1);
+/// The loop reads the job, and the wall clock, at least this often.
+const READ_INTERVAL: Duration = Duration::from_mins(1);

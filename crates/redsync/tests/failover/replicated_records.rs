@@ -36,7 +36,9 @@ fn payments(redsync: &Redsync) -> [Once; 2] {
 }
 
 fn has_record(server: &RedisServer) -> bool {
-    let is_record = |key: &String| key.contains(":done:") && !key.contains(":redsync");
+    let is_record = |key: &String| {
+        key.contains(":done:") && !key.contains(":redsync") && !key.contains(":order")
+    };
     let mut records = server.keys().into_iter().filter(is_record);
     records.any(|key| key.ends_with(|c: char| c.is_ascii_digit()))
 }

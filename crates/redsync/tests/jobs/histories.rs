@@ -3,7 +3,6 @@
 //!
 //! `REDSYNC_JOB_HISTORIES` sets the number of seeds, and `REDSYNC_SEED` the first one.
 
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -11,11 +10,12 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use redsync::inspect::Search;
 use redsync::node::Node;
-use redsync::{ErrorKind, JobMemory, Once, OrderRefusal, Redsync};
+use redsync::{ErrorKind, Once, OrderRefusal, Redsync};
 use redsync_testkit::secs;
 use tokio::time::sleep;
 
 use crate::support::calendar::{Calendar, START, remove};
+use crate::support::jobs::Memory;
 use crate::support::scripted::Scripted;
 use crate::support::seed::seed;
 
@@ -299,19 +299,6 @@ impl History {
         // The first one may have ended only the pause.
         self.operator().resume_job("job").await.unwrap();
         self.facts.skipped = self.facts.skipped.min(self.facts.tonight);
-    }
-}
-
-#[derive(Clone, Debug, Default)]
-struct Memory(Arc<Mutex<Option<[u8; 48]>>>);
-
-impl JobMemory for Memory {
-    fn load(&self) -> [u8; 48] {
-        self.0.lock().unwrap().unwrap_or([0; 48])
-    }
-
-    fn store(&self, bytes: [u8; 48]) {
-        *self.0.lock().unwrap() = Some(bytes);
     }
 }
 

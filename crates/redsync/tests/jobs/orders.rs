@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use redsync::inspect::{JobState, SkipReason};
-use redsync::node::{Claim, Expiry, Node};
+use redsync::node::{Claim, Expiry, Node, Uptime};
 use redsync::{ErrorKind, LockName, Once, OrderRefusal, Redsync, Token};
 use redsync_testkit::secs;
 use tokio::time::sleep;
 
-use crate::support::calendar::{Calendar, START};
+use crate::support::calendar::{Calendar, START, remove};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::stores::Stores;
 
@@ -253,4 +253,86 @@ async fn a_recorded_order_opens() {
     assert!(matches!(reason, Some(SkipReason::CalledOff { .. })));
     sleep(secs(DAY)).await;
     assert!(call(&job, true).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_loss_of_either_name_of_an_order_revives_no_pause() {
+    for name in ["job:done:order", "job:done:order:1"] {
+        let (calendar, nodes, client) = world(1);
+        assert!(call(&nightly(&client), true).await);
+        client
+            .pause_job("job", secs(9 * DAY))
+            .await
+            .unwrap()
+            .unwrap();
+        client.resume_job("job").await.unwrap();
+
+        remove(&nodes[0], &[name]).await;
+
+        calendar.at(DAY as f64).await;
+        assert!(call(&nightly(&client), true).await, "{name}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_skip_lasts_until_the_next_time_however_far_that_is() {
+    let (calendar, _, client) = world(1);
+    let job = client.once_at("job", "TZ=UTC 0 0 4,5,6 1 *");
+    assert!(call(&job, true).await);
+    calendar.at(DAY as f64).await;
+    assert!(call(&job, true).await);
+
+    client.skip_job("job").await.unwrap().unwrap();
+
+    calendar.at(300.0 * DAY as f64).await;
+    assert!(!call(&job, true).await);
+    assert_eq!(state(&client).await, JobState::Ok);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_waits_until_a_failover_is_over() {
+    let (calendar, nodes, client) = world(1);
+    let left = move || secs(20_u64.saturating_sub(calendar.seconds()));
+    let contested = left.clone();
+    nodes[0].reports_uptime(move || std::future::ready(Ok(Uptime::Contested(contested()))));
+
+    client.retry_job("job").await.unwrap().unwrap();
+
+    assert_eq!(left(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_turn_names_a_missed_time_but_not_one_that_has_failed_or_was_skipped() {
+    let (calendar, _, client) = world(1);
+    let job = nightly(&client);
+    let missed_on = async |day: u64| {
+        calendar.at((day * DAY) as f64).await;
+        let turn = job.begin().await.unwrap().unwrap();
+        let missed = turn.missed().map(|time| (time.as_secs() - START) / DAY);
+        turn.finish().await.unwrap();
+        missed
+    };
+    assert_eq!([missed_on(0).await, missed_on(3).await], [None, Some(2)]);
+
+    calendar.at((4 * DAY) as f64).await;
+    assert!(call(&job, false).await);
+    assert_eq!(missed_on(5).await, None);
+
+    client.skip_job("job").await.unwrap().unwrap();
+    assert_eq!(missed_on(7).await, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_loop_reads_its_job_once_a_minute() {
+    let (calendar, nodes, client) = world(1);
+    let counting = async {
+        calendar.at(1.0).await;
+        let before = nodes[0].inspections();
+        calendar.at(601.0).await;
+        assert_eq!(nodes[0].inspections() - before, 10 * 9);
+    };
+    let job = nightly(&client);
+    job.repeat(counting, async |_| Ok::<_, &str>(()))
+        .await
+        .unwrap();
 }

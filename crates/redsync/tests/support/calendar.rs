@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use redsync::clock::{Clock, Instant, Sleep, TokioClock};
+use redsync::inspect::Search;
 use redsync::node::{Node, Succession};
 use redsync::{LockName, Redsync, Token};
 
@@ -78,6 +79,14 @@ impl Clock for Calendar {
 pub(crate) async fn wipe(node: &Scripted) {
     remove(node, &["job:done:at:0", "job:done:at:1"]).await;
     node.restart();
+}
+
+/// Removes all leases.
+pub(crate) async fn flush(node: &Scripted) {
+    let everything = Search::matching("*").unwrap();
+    let page = node.list(&everything, "").await.unwrap();
+    let names: Vec<_> = page.locks.iter().map(|lock| lock.name.as_str()).collect();
+    remove(node, &names).await;
 }
 
 /// Removes the leases with these `names`, whoever holds them.

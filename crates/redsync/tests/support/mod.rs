@@ -8,6 +8,7 @@ pub(crate) mod crowd;
 pub(crate) mod delayed_node;
 pub(crate) mod hooked_clock;
 pub(crate) mod in_flight;
+pub(crate) mod jobs;
 pub(crate) mod network;
 #[path = "../../examples/own_client.rs"]
 pub(crate) mod own_client;

@@ -66,6 +66,7 @@ pub(crate) type Apply = Answer<'static, ()>;
 
 #[derive(Default)]
 struct State {
+    inspections: usize,
     scripts: HashMap<Kind, Script>,
     uptime: Option<Box<dyn Fn() -> Answer<'static, Uptime> + Send>>,
     may_fail_over: bool,
@@ -222,6 +223,10 @@ impl Scripted {
             .collect()
     }
 
+    pub(crate) fn inspections(&self) -> usize {
+        self.state().inspections
+    }
+
     pub(crate) fn count(&self, kind: Kind) -> usize {
         self.requests(&[kind]).len()
     }
@@ -363,6 +368,7 @@ impl Node for Scripted {
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
+        self.state().inspections += 1;
         match self.state().is_down {
             true => Box::pin(ready(Err(NodeFault::unreachable("it is down")))),
             false => self.direct.inspect(name),

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use redsync::Once;
-use redsync::inspect::{Holder, JobState, LastRun, SkipReason};
+use redsync::inspect::{Holder, JobAttempt, JobState, LastRun, SkipReason};
+use redsync_proto::Action;
 use redsync_proto::words::{clean, in_words, quoted};
 use serde_json::json;
 
 use crate::cli::OnceArgs;
-use crate::commands::orders::Wish;
+use crate::commands::orders::command_for;
 use crate::exit::Exit;
 use crate::report::{Report, millis};
 use crate::show::holder;
@@ -16,12 +16,13 @@ use crate::show::time::{moment, now_in_millis};
 use crate::store::nodes::Client;
 use crate::store::risks;
 
-/// A call that may skip its job.
+/// A call that skips its job.
 pub(super) struct Skips<'a> {
-    pub(super) job: &'a Once,
     pub(super) client: &'a Client,
     pub(super) args: &'a OnceArgs,
     pub(super) report: &'a Report,
+    /// The call's scheduled time, in seconds since 1970.
+    pub(super) time: Option<u64>,
 }
 
 /// What is said about a skipped call.
@@ -48,35 +49,33 @@ impl Skip {
 
 impl Skips<'_> {
     /// Says why this call has skipped the job.
-    pub(super) async fn explain(&self) -> Exit {
-        let Self {
-            job, client, args, ..
-        } = *self;
+    pub(super) async fn explain(&self, reason: SkipReason) -> Exit {
+        let Self { client, args, .. } = *self;
         let name = &args.run.name;
-        let reason = job.skip_reason().await;
-        let is_new = job.needs_trace() && matches!(reason, Ok(None));
         let skipped = |kind, why: String| Skip {
             kind,
             message: format!("{} is skipped, because {why}", quoted(name)),
             ..Skip::default()
         };
         let remembered = |kind, what: &str| {
-            let resume = Wish::Resume.command(client, name);
+            let resume = command_for(Action::Resume, client, name);
             let why = format!(
                 "this machine remembers that {what}; the nodes have lost that order, so other machines may run the job; to end it, run {resume}"
             );
             skipped(kind, why).doubtful()
         };
 
-        let skip = match reason.ok().flatten() {
-            Some(SkipReason::Ran(last)) => self.after_run(last).await,
-            Some(SkipReason::Remembered {
+        let skip = match reason {
+            SkipReason::Ran(last) if args.every.is_none() || !last.due_in.is_zero() => {
+                self.after_run(last).await
+            }
+            SkipReason::Remembered {
                 due_in,
                 has_read_orders,
                 ..
-            }) => {
+            } => {
                 let or_retry = match has_read_orders {
-                    true => format!(", or after {}", Wish::Retry.command(client, name)),
+                    true => format!(", or after {}", command_for(Action::Retry, client, name)),
                     false => {
                         "; a retry does not help, because this user may not read the job's orders"
                             .to_owned()
@@ -92,12 +91,12 @@ impl Skips<'_> {
                     ..skipped("remembered", why).doubtful()
                 }
             }
-            Some(SkipReason::Paused {
+            SkipReason::Paused {
                 until,
                 by,
                 is_remembered,
                 ..
-            }) => {
+            } => {
                 let has_ended = until <= Duration::from_millis(now_in_millis());
                 let (until, by) = (
                     moment(until),
@@ -112,7 +111,7 @@ impl Skips<'_> {
                     _ => skipped("paused", format!("{by} has paused it until {until}")),
                 }
             }
-            Some(SkipReason::CalledOff { is_remembered, .. }) => match is_remembered {
+            SkipReason::CalledOff { is_remembered, .. } => match is_remembered {
                 true => {
                     let why = "this machine remembers an order to skip this run, which the nodes have lost";
                     skipped("called_off", why.to_owned()).doubtful()
@@ -122,15 +121,15 @@ impl Skips<'_> {
                     "an operator has called this run off".to_owned(),
                 ),
             },
-            None if is_new => {
+            SkipReason::NotItsDay { due_in, .. } => {
                 let why = format!(
                     "the nodes know no earlier run and this is not its day; it is due in {}, or now with --unknown run",
-                    in_words(job.time_until_next().unwrap_or_default())
+                    in_words(due_in)
                 );
                 // A new job looks the same as a forgotten one.
                 skipped("not_its_day", why).doubtful()
             }
-            Some(SkipReason::InDoubt) => {
+            SkipReason::InDoubt => {
                 let why =
                     "you passed --unknown skip and the nodes may have forgotten that it has run";
                 skipped("in_doubt", why.to_owned()).doubtful()
@@ -152,7 +151,7 @@ impl Skips<'_> {
         let Self { client, args, .. } = *self;
         let (name, who) = (quoted(&args.run.name), holder::who(&last.holder));
         let (when, due_in) = (holder::when(&last.holder), in_words(last.due_in));
-        let retry = Wish::Retry.command(client, &args.run.name);
+        let retry = command_for(Action::Retry, client, &args.run.name);
         let next = match last.is_next_called_off {
             true => "an operator has called off its next run".to_owned(),
             false => format!("it is due again in {due_in}"),
@@ -193,10 +192,10 @@ impl Skips<'_> {
             return false;
         };
 
-        // A pause would hide the failure.
-        let mut unpaused = job;
-        unpaused.paused_until = None;
-        unpaused.running.is_none() && unpaused.state(Duration::MAX) == JobState::Failed
+        // A pause hides the failure in the job's state.
+        let time = |attempt: &Option<JobAttempt>| attempt.as_ref().map(|it| it.scheduled);
+        let is_last = time(&job.last_failure) > time(&job.last_success);
+        job.running.is_none() && (is_last || job.state(Duration::MAX) == JobState::Failed)
     }
 
     /// Prints the message. With `--quiet`, only a doubtful skip is reported, once for each skipped run.
@@ -235,7 +234,7 @@ impl Skips<'_> {
     fn run_number(&self) -> Option<u64> {
         match self.args.every {
             Some(period) => (now_in_millis() / 1000).checked_div(period.as_secs()),
-            None => self.job.time_of_call().map(|time| time.as_secs()),
+            None => self.time,
         }
     }
 }

@@ -106,10 +106,14 @@ fn every_run_record_is_read_for_as_long_as_it_lasts() {
         for took in [Duration::ZERO, 7 * HOUR, DAY, 3 * DAY] {
             let number = period.number_at(micros(written));
             // The clock may also be set back.
-            for now in [written - HOUR, written, written + period.mark_expiry(took)] {
+            for now in [
+                written - HOUR,
+                written,
+                written + period.record_expiry(took),
+            ] {
                 assert!(
                     period
-                        .numbers_of_marks(micros(now))
+                        .numbers_of_records(micros(now))
                         .any(|read| read == number),
                     "{written:?} {took:?}"
                 );
@@ -283,10 +287,12 @@ impl Job {
         while let Some((call, now)) = self.holder.take_if(|(_, end)| *end <= time) {
             if call.succeeds {
                 let (period, ago) = (self.period, now - call.at);
-                let read: Vec<u64> = period.numbers_of_marks(micros(now)).collect();
+                let read: Vec<u64> = period.numbers_of_records(micros(now)).collect();
                 self.marks.retain(|number, _| !read.contains(number));
-                self.marks
-                    .insert(period.number_at(micros(now)), now + period.mark_expiry(ago));
+                self.marks.insert(
+                    period.number_at(micros(now)),
+                    now + period.record_expiry(ago),
+                );
                 self.runs.push(call.at);
             }
             self.hand_over(now);
@@ -314,7 +320,7 @@ impl Job {
     /// The node's vote, and the age of its latest run record.
     fn vote(&self, now: Duration, call: Call, is_called: bool) -> (JobVote, Option<Duration>) {
         let read = |number| {
-            Some(self.period.read_mark(
+            Some(self.period.read_record(
                 number,
                 self.marks.get(&number)?.checked_sub(now)?,
                 micros(now),
@@ -322,7 +328,7 @@ impl Job {
         };
         let (ago, needs_whole_period) = self
             .period
-            .numbers_of_marks(micros(now))
+            .numbers_of_records(micros(now))
             .filter_map(read)
             .min()
             .unzip();

@@ -220,7 +220,7 @@ fn one_run_record_is_enough_to_skip_and_a_job_is_due_on_a_majority() {
 fn the_time_left_of_a_run_record_tells_when_its_run_began() {
     let hours = |hours: u64| Duration::from_secs(hours * HOUR);
     for (ago, later) in [(0, 0), (0, 23), (3, 1), (30, 0), (48, 23)] {
-        let left = daily().mark_expiry(hours(ago)) - hours(later);
+        let left = daily().record_expiry(hours(ago)) - hours(later);
         assert_eq!(
             daily().began(left),
             Some(hours(ago + later)),
@@ -251,7 +251,7 @@ fn marks_are_named_after_the_job_and_a_time_that_no_job_starts_at() {
     );
     let name = LockName::new("report").unwrap();
     assert_eq!(
-        quarter.mark_of(&name, 2).unwrap().as_str(),
+        quarter.record_of(&name, 2).unwrap().as_str(),
         "report:done:900:1800"
     );
 }
@@ -260,7 +260,7 @@ fn marks_are_named_after_the_job_and_a_time_that_no_job_starts_at() {
 fn a_name_that_leaves_no_room_for_a_run_record_is_refused_in_its_own_terms() {
     let refusal = |name: &str| {
         daily()
-            .mark_of(&LockName::new(name).unwrap(), 2)
+            .record_of(&LockName::new(name).unwrap(), 2)
             .unwrap_err()
             .to_string()
     };
@@ -275,7 +275,7 @@ fn a_name_that_leaves_no_room_for_a_run_record_is_refused_in_its_own_terms() {
 fn the_name_of_a_run_record_tells_its_job() {
     let job = LockName::new("a:done:b").unwrap();
     assert_eq!(
-        Period::job_of(&daily().mark_of(&job, 7).unwrap()),
+        Period::job_of(&daily().record_of(&job, 7).unwrap()),
         Some(("a:done:b", daily(), true))
     );
     assert_eq!(
@@ -320,4 +320,20 @@ fn a_period_is_in_whole_seconds() {
         "invalid period: 1.5s is not a whole number of seconds from 1 s to 1,000 days"
     );
     assert!(Period::new(Duration::ZERO).is_err() && Period::new(Duration::MAX).is_err());
+}
+
+#[test]
+fn by_its_local_record_only_a_job_that_is_called_often_waits_for_its_whole_period() {
+    let period = Period::new(Duration::from_hours(24)).unwrap();
+    // The run began at hour 0, and this call comes at hour 23.
+    let is_done = [0, 9, 22].map(|last_call| {
+        let run = LocalRun {
+            began: Duration::ZERO,
+            called: Duration::from_hours(last_call),
+            retried: 0,
+            id: 1,
+        };
+        period.is_done_by(run, Duration::from_hours(23))
+    });
+    assert_eq!(is_done, [false, false, true]);
 }

@@ -4,15 +4,9 @@
 //! `REDSYNC_JOB_HISTORIES` sets the number of seeds, and `REDSYNC_SEED` the first one.
 
 use std::cell::{Cell, RefCell};
-use std::future::{pending, poll_fn};
-use std::pin::pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::future::pending;
 use std::time::Duration;
 
-use metrics_0_24::{
-    Counter, Gauge, Histogram, Key, KeyName, Metadata, Recorder, SharedString, Unit,
-};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use redsync::inspect::{Job, JobState};
@@ -21,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::support::calendar::{Calendar, START};
+use crate::support::jobs::DueGauge;
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::seed::seed;
 
@@ -100,7 +95,7 @@ impl History {
             let repeating = job.repeat(self.pause(6 * GAP), |time| self.work(time, &crash));
             tokio::select! {
                 biased;
-                ended = gauge.record(repeating) => ended.unwrap(),
+                ended = gauge.clone().record(repeating) => ended.unwrap(),
                 () = crash.notified() => {}
             }
 
@@ -209,43 +204,6 @@ impl History {
 
     fn draw(&self, max: u64) -> u64 {
         self.rng.borrow_mut().random_range(1..=max)
-    }
-}
-
-/// Records `redsync_job_due_timestamp_seconds` for one replica.
-#[derive(Clone, Default)]
-struct DueGauge(Arc<AtomicU64>);
-
-impl DueGauge {
-    async fn record<F: Future>(&self, future: F) -> F::Output {
-        let mut future = pin!(future);
-        poll_fn(|context| metrics_0_24::with_local_recorder(self, || future.as_mut().poll(context)))
-            .await
-    }
-
-    fn value(&self) -> u64 {
-        f64::from_bits(self.0.load(Ordering::Relaxed)) as u64
-    }
-}
-
-impl Recorder for DueGauge {
-    fn describe_counter(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
-    fn describe_gauge(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
-    fn describe_histogram(&self, _: KeyName, _: Option<Unit>, _: SharedString) {}
-
-    fn register_counter(&self, _: &Key, _: &Metadata<'_>) -> Counter {
-        Counter::noop()
-    }
-
-    fn register_gauge(&self, key: &Key, _: &Metadata<'_>) -> Gauge {
-        match key.name() {
-            "redsync_job_due_timestamp_seconds" => Gauge::from_arc(Arc::clone(&self.0)),
-            _ => Gauge::noop(),
-        }
-    }
-
-    fn register_histogram(&self, _: &Key, _: &Metadata<'_>) -> Histogram {
-        Histogram::noop()
     }
 }
 

@@ -232,14 +232,13 @@ async fn a_late_outcome_replaces_the_crash_that_the_next_attempt_stored() {
     for failure in [None, Some(JobOutcome::Failed)] {
         let site = Site::new();
         let job = site.hourly().at_most_once();
-        let log = job.begin().await.unwrap().unwrap().take_log().unwrap();
+        let (guard, attempt) = job.begin().await.unwrap().unwrap().into_parts();
+        drop(guard);
         site.at(1.0).await;
         let next = job.begin().await.unwrap().unwrap();
 
-        match failure {
-            Some(_) => log.failed(None, "late").await,
-            None => log.succeeded().await,
-        }
+        let reason = failure.map(|_| (None, "late"));
+        attempt.end(reason, async {}).await.unwrap();
         next.finish().await.unwrap();
 
         assert_eq!(

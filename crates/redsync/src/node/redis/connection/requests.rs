@@ -292,13 +292,13 @@ impl ReconnectingConnection {
         request: impl FnOnce() -> F,
     ) -> Result<Value, NodeFault> {
         let sent = NodeClock::now();
-        let read_marker = async {
+        let read_recorder = async {
             Overdue::check_send()?;
             let reply = connection.wire.send(epoch.read_command());
             Exchange::sent(&self.shared, Arc::clone(connection), reply).await
         };
         let (value, shown) = {
-            let requests = pin!(async { tokio::join!(biased; request(), read_marker) });
+            let requests = pin!(async { tokio::join!(biased; request(), read_recorder) });
             connection.wire.in_one_write(requests).await
         };
         self.check_epoch(connection, epoch, role, (value?, shown), sent)

@@ -51,10 +51,11 @@ pub(crate) fn add_to_batch<'a>(
     let begin = |is_uncached| ledger.begin_batch(is_uncached || needs_sources);
     let epoch = connection.epoch.as_ref().filter(|_| effect != Effect::None);
     let sent = epoch.map(|_| NodeClock::now());
-    let read_marker = epoch.map(PrimaryEpoch::read_command);
-    let (reply, marker) = connection
-        .wire
-        .send_in_batch(name.as_str(), begin, add, read_marker)?;
+    let read_recorder = epoch.map(PrimaryEpoch::read_command);
+    let (reply, marker) =
+        connection
+            .wire
+            .send_in_batch(name.as_str(), begin, add, read_recorder)?;
 
     Some(match marker.zip(sent) {
         Some((marker, sent)) => server.await_batch_with_marker(connection, [reply, marker], sent),

@@ -72,7 +72,7 @@ pub(crate) async fn oldest_marker_age(
     slots: impl FnOnce() -> Vec<u16>,
 ) -> Option<Duration> {
     let read = || async {
-        let age = read_markers(connection, primary, &slots())
+        let age = read_recorders(connection, primary, &slots())
             .await
             .ok_or(())?;
         Ok::<_, ()>((primary.clone(), age, TimerInstant::now()))
@@ -81,7 +81,7 @@ pub(crate) async fn oldest_marker_age(
     (named == primary).then(|| *age + read_at.elapsed())
 }
 
-async fn read_markers(
+async fn read_recorders(
     connection: &Connection,
     primary: &Primary<Arc<str>>,
     slots: &[u16],

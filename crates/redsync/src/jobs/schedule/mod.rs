@@ -4,6 +4,8 @@
 //! end of the gap, and one that is repeated runs only the first time. A schedule with `*` for its
 //! minute or hour follows the clocks.
 
+mod cron;
+
 use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fs};
@@ -11,9 +13,36 @@ use std::{env, fs};
 use jiff::Timestamp;
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 
-use super::cron::{Cron, LONGEST_GAP_DAYS, conflict_with_quartz};
+use self::cron::{Cron, LONGEST_GAP_DAYS, conflict_with_quartz};
+use crate::error::Error;
+use crate::jobs::store::entries::ScheduleLabel;
 use crate::protocol::words::{Message, quoted};
-use crate::protocol::{InvalidOption, ScheduledTime};
+use crate::protocol::{Calendar, History, InvalidOption, ScheduledTime};
+
+/// Returns the first `count` times of `schedule` after `now`, each also formatted in the schedule's
+/// time zone. The `redsync` command uses this.
+///
+/// # Errors
+///
+/// [`Error::InvalidOption`] for an invalid schedule.
+pub fn next_times(
+    schedule: &str,
+    now: Duration,
+    count: usize,
+) -> Result<Vec<(Duration, String)>, Error> {
+    let schedule = Schedule::parse(schedule)?;
+    let times = std::iter::successors(Some(schedule.latest(now)?), |time| {
+        schedule.after(*time).ok()
+    });
+    let with_local_time = |time: ScheduledTime| {
+        (
+            Duration::from_secs(time.until),
+            schedule.local_time(time.until),
+        )
+    };
+
+    Ok(times.take(count).map(with_local_time).collect())
+}
 
 /// A parsed schedule. Its methods count time in seconds since 1970.
 #[derive(Debug)]
@@ -25,7 +54,7 @@ pub(super) struct Schedule {
     /// A hash of the text that ignores spacing and case.
     hash: u32,
     /// The normalized text, for display.
-    pub(super) text: Arc<str>,
+    text: String,
 }
 
 impl Schedule {
@@ -62,20 +91,36 @@ impl Schedule {
             zone: find_time_zone(zone).map_err(invalid)?,
             is_local: zone.is_none(),
             hash,
-            text: text.into(),
+            text,
         })
     }
 
-    /// Returns the schedule as the machine that has noted `time` reads it. Of another zone than this machine's,
-    /// only the offset from UTC is known.
-    pub(super) fn in_zone_of(mut self, time: ScheduledTime) -> Self {
-        let own = self.offsets(time.time.cast_signed(), time.until.cast_signed());
-        if let Some([_, offset]) = time.offsets.filter(|_| own != time.offsets)
-            && let Ok(offset) = jiff::tz::Offset::from_seconds(offset)
-        {
-            self.zone = TimeZone::fixed(offset);
+    /// Returns the schedule that a job's entries name, in the time zone of its callers.
+    pub(super) fn in_history(history: &History) -> Option<Arc<dyn Calendar>> {
+        let (text, zone) = history.schedule()?;
+        let mut schedule = Self::parse(text).ok()?;
+        if let Some(Ok(zone)) = zone.map(|name| find_time_zone(Some(&name))) {
+            schedule.zone = zone;
         }
-        self
+
+        // Of a zone that has no name, the entries have only the offset from UTC.
+        let time = history.baseline()?.scheduled;
+        let own = schedule.offsets(time.time.cast_signed(), time.until.cast_signed());
+        if own != time.offsets
+            && let Some([_, offset]) = time.offsets
+        {
+            schedule.zone = TimeZone::fixed(jiff::tz::Offset::from_seconds(offset).ok()?);
+        }
+        Some(Arc::new(schedule))
+    }
+
+    pub(super) fn label(&self) -> ScheduleLabel {
+        let zone = match self.zone.iana_name() {
+            Some(name) if self.is_local && !name.contains(' ') => Some(name.to_owned()),
+            _ => None,
+        };
+        let text = self.text.clone();
+        ScheduleLabel { text, zone }
     }
 
     /// Returns the time that a call at `now` belongs to.
@@ -145,7 +190,7 @@ impl Schedule {
     }
 
     /// Formats `time` in the schedule's time zone.
-    pub(super) fn local_time(&self, time: u64) -> String {
+    fn local_time(&self, time: u64) -> String {
         let time = Timestamp::from_second(time.cast_signed()).unwrap_or_default();
         time.to_zoned_datetime(self.zone.clone())
             .strftime("%a %F %T %Z")
@@ -196,6 +241,12 @@ impl Schedule {
             }
         }
         None
+    }
+}
+
+impl Calendar for Schedule {
+    fn time_at(&self, moment: u64) -> Option<ScheduledTime> {
+        self.latest(Duration::from_secs(moment)).ok()
     }
 }
 

@@ -1,0 +1,535 @@
+//! Gives each scheduled time of a job one [`Status`] (protocol §12).
+//!
+//! A [`Timeline`] combines the job's history, its order, the machine's local record and the schedule. Two methods
+//! hold the rules: [`obstacle`](Timeline::obstacle) says what keeps a call from running a time, and
+//! [`status`](Timeline::status) adds how its attempts went. The answers for the job list, for orders and for the
+//! loop are all derived from those two.
+//!
+//! SAFETY RULE (protocol §12): a run record that is missing was lost, unless the order says that it was removed.
+//! So only an order makes a time due that a node or the machine has on record.
+
+use alloc::sync::Arc;
+use core::fmt::Debug;
+use core::time::Duration;
+
+use crate::job::order::millis;
+use crate::{Entry, History, LocalRecord, LostRuns, Order, Registration, ScheduledTime};
+
+/// The times of a schedule.
+pub trait Calendar: Debug + Send + Sync {
+    /// Returns the latest time that is not after `moment`, in seconds since 1970.
+    fn time_at(&self, moment: u64) -> Option<ScheduledTime>;
+}
+
+/// All that a reader knows about a scheduled job. A call may leave out the lock and the entries, because they
+/// never keep it from running a time.
+#[derive(Clone, Debug)]
+pub struct Timeline {
+    history: History,
+    /// The order on the nodes.
+    stored: Order,
+    /// The order that holds: the stored one, and what only the machine remembers.
+    order: Order,
+    local: LocalRecord,
+    calendar: Option<Arc<dyn Calendar>>,
+}
+
+/// What has become of a scheduled time. A run, a skip or a pause also stands for all earlier times.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// It has yet to come.
+    Upcoming,
+    /// It has come, and has not started, or an operator has made it due again.
+    Due,
+    /// An attempt has started, and holds the lock.
+    Running,
+    /// Its last attempt has succeeded.
+    Succeeded,
+    /// Its last attempt has failed or crashed. It is still to be run, unless it has an [`Obstacle`].
+    Failed,
+    /// It has run, but the outcome of its attempt is not stored.
+    Recorded,
+    /// An order has called it off, or the job did not have this schedule yet.
+    Skipped,
+    /// It has not started, and the next time has come.
+    Missed,
+    /// The nodes have lost their data, so it may have succeeded, failed or not run at all.
+    Unknown,
+}
+
+/// Why a call does not run the job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The nodes have the record of the run.
+    Record,
+    /// The nodes have a pause or a skip.
+    Order,
+    /// Only the machine remembers a pause or a skip.
+    LocalOrder,
+    /// Only the machine remembers the run.
+    LocalRun,
+}
+
+/// What the job list says about a job. Times are in seconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub struct Summary {
+    /// The first time that has not started, and is not called off.
+    pub next: u64,
+    /// The first time since the last success. It does not advance while the job fails, or an alert on it would
+    /// never fire. Zero if the job has only failed.
+    pub due: u64,
+    /// How long ago a run should have started.
+    pub late_by: Duration,
+    /// True if an attempt has failed, and neither a success nor an order has followed.
+    pub is_failing: bool,
+    /// True if the last time that has come is [unknown](Status::Unknown), or was followed only by missed ones.
+    pub is_unknown: bool,
+}
+
+/// # The status of a time
+impl Timeline {
+    /// Creates the timeline of a job whose nodes have the `stored` order, and whose clock shows `clock`. Without a
+    /// `calendar`, the interval between the job's last two times repeats.
+    pub fn new(
+        mut history: History,
+        stored: Order,
+        local: LocalRecord,
+        clock: Duration,
+        calendar: Option<Arc<dyn Calendar>>,
+    ) -> Self {
+        let local = local.reconcile(&stored, clock, ScheduledTime::TOLERANCE);
+        history.apply(&stored);
+
+        let [stored, order] = [stored, local.order].map(|mut order| {
+            if let Some(calendar) = &calendar {
+                order.follow_edit(&**calendar);
+            }
+            if let Some(record) = history.record() {
+                order.end_retry_at(record.scheduled);
+            }
+            order
+        });
+        Self {
+            history,
+            stored,
+            order,
+            local,
+            calendar,
+        }
+    }
+
+    /// Returns what keeps a call from running `time`.
+    pub fn obstacle(&self, time: ScheduledTime) -> Option<Obstacle> {
+        let record = self.history.record();
+        let is_remembered = self.local.run.is_some_and(|run| {
+            let is_lost = record.is_none_or(|record| record.id() != run.id);
+            is_lost && time.time <= run.began.as_secs()
+        });
+
+        if record.is_some_and(|record| record.scheduled.covers(time)) {
+            Some(Obstacle::Record)
+        } else if !self.order.calls_off(time) {
+            is_remembered.then_some(Obstacle::LocalRun)
+        } else if self.stored.calls_off(time) {
+            Some(Obstacle::Order)
+        } else {
+            Some(Obstacle::LocalOrder)
+        }
+    }
+
+    /// Returns the status of `time`.
+    pub fn status(&self, time: ScheduledTime) -> Status {
+        let obstacle = self.obstacle(time);
+        let is_retried = obstacle.is_none() && self.order.retries(time);
+
+        match self.status_of_attempt(time) {
+            Some(status @ (Status::Running | Status::Failed)) => return status,
+            _ if is_retried => return Status::Due,
+            Some(status) => return status,
+            None => {}
+        }
+        if let Some(status) = self.status_of_lost_run(time) {
+            return status;
+        }
+
+        let now = self.history.now.as_secs();
+        match obstacle {
+            Some(Obstacle::Record) => Status::Recorded,
+            Some(Obstacle::LocalRun) => Status::Unknown,
+            Some(Obstacle::Order | Obstacle::LocalOrder) => Status::Skipped,
+            None if !self.is_expected(time) => Status::Skipped,
+            None if now < time.time => Status::Upcoming,
+            None if now < time.until => Status::Due,
+            None => Status::Missed,
+        }
+    }
+
+    /// Returns true if `time` is still to be run: a call would run it, or wait for the attempt that is running.
+    pub fn is_open(&self, time: ScheduledTime) -> bool {
+        let status = self.status(time);
+        self.obstacle(time).is_none()
+            && matches!(status, Status::Due | Status::Running | Status::Failed)
+    }
+
+    /// Returns the status that the last attempt gives `time`, if that has started.
+    fn status_of_attempt(&self, time: ScheduledTime) -> Option<Status> {
+        let history = &self.history;
+        let covers = |entry: &Entry| entry.scheduled.covers(time);
+        if !history.last_attempt().is_some_and(covers) {
+            return None;
+        }
+
+        let is_running =
+            history.unfinished_start().is_some_and(covers) && history.crashed_start().is_none();
+        let failure = history.open_failure().filter(|failure| covers(failure));
+        Some(match (failure, history.last_success()) {
+            _ if is_running => Status::Running,
+            (Some(failure), _) if self.is_dismissed(failure) => Status::Skipped,
+            (Some(_), _) => Status::Failed,
+            (None, Some((success, true))) if covers(success) => Status::Succeeded,
+            (None, _) => Status::Recorded,
+        })
+    }
+
+    /// Returns the status that a registration gives `time`, after the nodes have lost their data.
+    fn status_of_lost_run(&self, time: ScheduledTime) -> Option<Status> {
+        let registration = Registration::in_entry(self.history.registration.as_ref()?);
+        match registration.lost? {
+            LostRuns::Succeeded if registration.after.covers(time) => Some(Status::Recorded),
+            // An operator who calls the time off afterwards has seen the alarm.
+            LostRuns::Unknown { noticed, .. } if time.time <= noticed / 1_000 => {
+                let is_dismissed = self.order.since(noticed).calls_off(time);
+                (!is_dismissed).then_some(Status::Unknown)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns true if an operator has called off the run that has failed. A pause silences only a failure that
+    /// precedes it.
+    fn is_dismissed(&self, failure: &Entry) -> bool {
+        let time = failure.scheduled;
+        let is_called_off = matches!(
+            self.obstacle(time),
+            Some(Obstacle::Order | Obstacle::LocalOrder)
+        );
+        is_called_off && (self.order.skips(time) || self.precedes_pause(failure))
+    }
+
+    fn precedes_pause(&self, failure: &Entry) -> bool {
+        // A crash has no date until somebody stores it as a failure. Whoever gives a pause does that.
+        let has_date = self.history.crashed_start().is_none();
+        match (failure.ended(), self.order.pause) {
+            (Some(ended), Some(pause)) => has_date && ended <= pause.number,
+            _ => false,
+        }
+    }
+
+    /// Returns true if the job already had the schedule of `time` at an earlier time.
+    fn is_expected(&self, time: ScheduledTime) -> bool {
+        let mut earlier = self
+            .history
+            .baseline()
+            .into_iter()
+            .chain(self.history.record());
+        earlier.any(|it| it.scheduled.schedule == time.schedule && !it.scheduled.covers(time))
+    }
+}
+
+/// # For the job list
+impl Timeline {
+    /// Returns the job's history, without the records that its order has voided.
+    pub const fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Returns the order that holds.
+    pub const fn order(&self) -> &Order {
+        &self.order
+    }
+
+    /// Returns `None` if the job is not listed.
+    pub fn summary(&self) -> Option<Summary> {
+        let (history, current) = (&self.history, self.current()?);
+        let is_paused = self.order.paused_until(history.now).is_some();
+        let failure = history.open_failure().filter(|failure| {
+            !self.is_dismissed(failure) && !(is_paused && self.precedes_pause(failure))
+        });
+        let unknown = self.unknown_times();
+
+        // The latest time that needs no further start, and the first one that does.
+        let baseline = history.baseline()?.scheduled;
+        let last = match unknown {
+            Some((_, last)) if last.time > baseline.time => last,
+            _ => baseline,
+        };
+        let next = self.first_to_run_after(last);
+
+        let has_dropped_runs = next > last.until || self.status(last) == Status::Skipped;
+        let mut summary = Summary {
+            next,
+            due: match failure {
+                Some(failure) => self.first_failed_time(failure),
+                None if is_paused || has_dropped_runs => next,
+                None => self.first_unfinished_time().unwrap_or(next),
+            },
+            late_by: self.late_by(last, next),
+            is_failing: failure.is_some(),
+            is_unknown: unknown.is_some(),
+        };
+
+        if let Some((since, _)) = unknown {
+            summary.due = summary.due.min(since);
+        }
+        // A retry makes a time due that would otherwise count as done or called off.
+        if self.is_open(current) && history.holder.is_none() {
+            let waited = history
+                .now
+                .saturating_sub(Duration::from_secs(current.time));
+            summary.late_by = summary.late_by.max(waited);
+            summary.due = summary.due.min(current.time);
+            if self.status_of_attempt(current).is_none() {
+                summary.next = next.min(current.time);
+            }
+        }
+        // All calls fail until the time of such a record, and none of them stores a failure.
+        if history.future_record().is_some() {
+            (summary.is_failing, summary.due) = (true, 0);
+        }
+        Some(summary)
+    }
+
+    /// Returns the first and the last of the times that are still unknown.
+    fn unknown_times(&self) -> Option<(u64, ScheduledTime)> {
+        let registration = Registration::in_entry(self.history.registration.as_ref()?);
+        let LostRuns::Unknown { since, noticed } = registration.lost? else {
+            return None;
+        };
+        let last = self.time_at(registration.after, noticed / 1_000);
+        (self.status(last) == Status::Unknown).then_some((since, last))
+    }
+
+    /// Returns the first time since the last success, for a job whose last attempt is `failure`.
+    fn first_failed_time(&self, failure: &Entry) -> u64 {
+        let Some((success, _)) = self.history.last_success() else {
+            return 0;
+        };
+        let (success, failure) = (success.scheduled, failure.scheduled);
+        if success.schedule == failure.schedule && success.time != failure.time {
+            success.until
+        } else {
+            success.time
+        }
+    }
+
+    /// Returns the first time since the last success, if an attempt is running.
+    fn first_unfinished_time(&self) -> Option<u64> {
+        let history = &self.history;
+        let start = history.unfinished_start()?.scheduled;
+        // A first run may follow registered times that were missed. A tombstone has no text.
+        let is_first = history
+            .records
+            .iter()
+            .all(|it| it.scheduled.time == start.time);
+        let before = match (history.last_success(), &history.registration) {
+            (Some((success, _)), _) => success.scheduled,
+            (None, Some(it)) if is_first && it.text().is_some() => it.scheduled,
+            (None, _) => return Some(start.time),
+        };
+        if before.schedule == start.schedule {
+            Some(before.until.min(start.time))
+        } else {
+            Some(start.time)
+        }
+    }
+
+    /// Returns how long ago the run at `next` should have started, which follows the time `last`.
+    fn late_by(&self, last: ScheduledTime, next: u64) -> Duration {
+        let history = &self.history;
+        let late_by = history.now.saturating_sub(Duration::from_secs(next));
+
+        // A client may be unable to store its start. If it holds the lock, and requested that when the run was due,
+        // then the run has started. The job is only late for the run after it, which we assume follows after the
+        // same interval.
+        let asked_at = history.holder.as_ref().and_then(|holder| holder.since());
+        let is_held_for_next = next == last.until
+            && asked_at.is_some_and(|at| last.is_early_for_next(Duration::from_millis(at)));
+        if is_held_for_next && history.unfinished_start().is_none() {
+            late_by.saturating_sub(last.gap())
+        } else {
+            late_by
+        }
+    }
+}
+
+/// # For orders
+impl Timeline {
+    /// Returns the latest time that has come. `None` if the job is not listed.
+    pub fn current(&self) -> Option<ScheduledTime> {
+        let baseline = self.history.baseline()?.scheduled;
+        Some(self.time_at(baseline, self.history.now.as_secs()))
+    }
+
+    /// Returns the time that runs next. It is in the past if the next call runs the job.
+    pub fn next_run(&self) -> Option<u64> {
+        let current = self.current()?;
+        if self.is_open(current) && self.history.holder.is_none() {
+            Some(current.time)
+        } else {
+            Some(self.first_to_run_after(current))
+        }
+    }
+
+    /// Returns the time that a skip calls off: the current one if it is running or may be due, or else the next.
+    pub fn time_to_skip(&self) -> Option<ScheduledTime> {
+        let current = self.current()?;
+        let is_to_run = match self.status(current) {
+            Status::Running => true,
+            Status::Unknown => self.is_expected(current) && self.obstacle(current).is_none(),
+            _ => self.is_open(current),
+        };
+        if is_to_run {
+            Some(current)
+        } else {
+            Some(self.time_at(current, current.until))
+        }
+    }
+
+    /// Returns true if a retry would repeat a run that has succeeded, and is on record.
+    pub fn has_succeeded(&self) -> bool {
+        let Some(record) = self.history.record().map(|record| record.scheduled) else {
+            return false;
+        };
+        let time = match self.current() {
+            Some(current) if self.is_expected(current) || record.covers(current) => current,
+            // The job was taken off the list, or its new schedule has not had a time yet.
+            _ if self.history.now.as_secs() < record.until => record,
+            _ => return false,
+        };
+        record.covers(time) && self.status(time) == Status::Succeeded
+    }
+
+    /// Returns the first time after `last` that is not called off.
+    pub fn first_to_run_after(&self, last: ScheduledTime) -> u64 {
+        let order = self.order.for_schedule(last.schedule);
+        let skipped = order.skip.map_or_default(|skip| skip.value.until);
+        if order.end().max(skipped) <= last.until {
+            return last.until;
+        }
+
+        let last_called_off = self.time_at(last, order.end().saturating_sub(1));
+        // In another time zone, the skipped run may be later than the order's end.
+        let next = self.time_at(last, last_called_off.until);
+        if order.calls_off(next) {
+            next.until
+        } else {
+            next.time
+        }
+    }
+
+    /// Returns the latest time that is not after `moment`, or the `known` time if that is later.
+    fn time_at(&self, known: ScheduledTime, moment: u64) -> ScheduledTime {
+        if moment < known.until {
+            return known;
+        }
+        if let Some(time) = self.calendar.as_ref().and_then(|it| it.time_at(moment))
+            && time.schedule == known.schedule
+        {
+            return time;
+        }
+
+        let gap = known.gap().as_secs().max(1);
+        let time = moment - (moment - known.until) % gap;
+        ScheduledTime {
+            time,
+            until: time.saturating_add(gap),
+            ..known
+        }
+    }
+}
+
+/// # For callers
+impl Timeline {
+    /// Returns what the machine should remember, after it has asked about `time`.
+    pub fn local_record(&self, time: ScheduledTime) -> LocalRecord {
+        let mut local = self.local;
+        // It has no room for a schedule or a zone, so it keeps the skipped time as this machine has it.
+        if let (Some(kept), Some(skip)) = (&mut local.order.skip, self.order.skip) {
+            kept.value.time = kept.value.time.max(skip.value.time);
+            if skip.value.covers(time) {
+                kept.value.time = kept.value.time.max(time.time);
+            }
+        }
+        local
+    }
+
+    /// Returns the time before `time`, if it was missed.
+    pub fn missed_before(&self, time: ScheduledTime) -> Option<ScheduledTime> {
+        let previous = self.previous(time)?;
+        (self.status(previous) == Status::Missed).then_some(previous)
+    }
+
+    /// Returns the registration that tells the nodes what only this machine knows about `time`, because they have
+    /// lost their data. Without it, they would take the job for a new one, which has missed nothing.
+    ///
+    /// `seen` is the status that the machine last saw, and `due` the first time since the last success that it knows.
+    pub fn lost_runs(
+        &self,
+        time: ScheduledTime,
+        at_most_once: bool,
+        seen: Option<Status>,
+        due: u64,
+    ) -> Option<Registration> {
+        let history = &self.history;
+        let is_forgotten = history.registration.is_some() && history.baseline().is_none();
+        let is_known = self.status_of_attempt(time).is_some() || self.stored.retries(time);
+        let registered = self.status_of_lost_run(time);
+        if is_forgotten || is_known || registered == Some(Status::Recorded) {
+            return None;
+        }
+
+        // The record of a job that runs at most once precedes the work, so it shows no success.
+        let last_run = self.local.run.map(|run| run.began.as_secs());
+        let has_run = last_run >= Some(time.time);
+        let register = |after, lost| Some(Registration { after, lost });
+        if matches!(seen, Some(Status::Succeeded | Status::Recorded)) || has_run && !at_most_once {
+            return register(time, Some(LostRuns::Succeeded));
+        }
+        if registered.is_some() || self.stored.calls_off(time) {
+            return None;
+        }
+
+        let unknown = LostRuns::Unknown {
+            since: self
+                .summary()
+                .map_or(due, |it| it.due.min(due))
+                .min(time.time),
+            noticed: millis(history.now).max(time.time * 1_000),
+        };
+        if has_run || self.order.calls_off(time) {
+            return register(time, Some(unknown));
+        }
+
+        let was_to_run = match seen {
+            Some(status) => status != Status::Skipped,
+            None => {
+                last_run.is_some() && history.last_attempt().is_none() && !self.is_expected(time)
+            }
+        };
+        // SAFETY RULE (protocol §12): another machine may have run the time, so a job that runs at most once waits
+        // for a retry. Any other is due, unless its call was refused.
+        let is_unknown = at_most_once && !self.is_open(time) || seen == Some(Status::Unknown);
+        match (was_to_run, is_unknown) {
+            (true, true) => register(self.previous(time)?, Some(unknown)),
+            (true, false) if !self.is_expected(time) => register(self.previous(time)?, None),
+            _ => None,
+        }
+    }
+
+    fn previous(&self, time: ScheduledTime) -> Option<ScheduledTime> {
+        self.calendar.as_ref()?.time_at(time.time.checked_sub(1)?)
+    }
+}
+
+#[cfg(test)]
+mod tests;

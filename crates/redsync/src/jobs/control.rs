@@ -1,0 +1,606 @@
+//! Lets operators retry, skip, pause and resume a job (protocol §12).
+//!
+//! Each action reads the job, changes its order, and writes that back. The job's [`Timeline`] says which time the
+//! action is about, and afterwards what runs next. A job with a period has no timeline, and is found by a scan.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::list::{literal_start, scheduled_job_of};
+use super::local_record::{self, JobMemory, LocalStore};
+use super::store::entries::ScheduleLabel;
+use super::store::periodic::ListedRuns;
+use super::store::snapshot::{OUTCOME_DELAY, Snapshot};
+use super::store::{JobStore, scheduled};
+use crate::admin::inspect::LockState;
+use crate::error::{Error, NodeError, Operation};
+use crate::node::{Holder, Search, Uptime};
+use crate::protocol::{
+    Action, Entry, EntryKind, History, InvalidOption, LocalRecord, LockName, Pattern, Period,
+    Registration, ScheduledTime, Timeline,
+};
+use crate::redsync::Redsync;
+
+/// What an order has done. Points in time count from 1970.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ordered {
+    /// The scheduled time that was skipped or retried, if it is known.
+    pub scheduled: Option<Duration>,
+    /// The end of the job's pause, if it is paused.
+    pub paused_until: Option<Duration>,
+    /// When the job runs next. `None` if the nodes do not know the job, as after a flush.
+    pub next: Option<Duration>,
+    /// True if that time has come, so that the next call runs the job.
+    pub is_due: bool,
+    /// True if the job's lock is held. No order stops a run that has started.
+    pub is_running: bool,
+    /// If a resumption has ended a pause, the time until which that would have lasted.
+    pub ended_pause: Option<Duration>,
+    /// If a resumption has taken back a skip, the scheduled time that now runs after all.
+    pub ended_skip: Option<Duration>,
+}
+
+/// Why an order was not given. Nothing has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OrderRefusal {
+    /// The nodes know no job of this name.
+    UnknownJob,
+    /// The job has a period, and so no scheduled time to skip.
+    NoSchedule,
+    /// The job's lock is held, so its run may yet succeed.
+    Running,
+    /// The job's last run has succeeded, and is on record.
+    Succeeded,
+    /// No job with a schedule has this name, and the nodes refuse the scan that would find one with a period.
+    CannotScan,
+}
+
+impl fmt::Display for OrderRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::UnknownJob => "there is no such job",
+            Self::NoSchedule => "the job has no scheduled times",
+            Self::Running => "the job is running",
+            Self::Succeeded => "the job's last run has succeeded",
+            Self::CannotScan => "the nodes refuse SCAN, which it takes to find a job with a period",
+        })
+    }
+}
+
+impl std::error::Error for OrderRefusal {}
+
+/// # Controlling jobs
+///
+/// An *order* holds for all callers of a job on all machines, also for those that already wait for its lock. A job
+/// with a period is found by a scan of the keys, once it has a run on record.
+impl Redsync {
+    /// Makes the current time of the job `name` due, even if it has failed
+    /// [at most once](crate::Once::at_most_once), was skipped or paused, or is in doubt. The next call runs
+    /// it. `Once::repeat` makes that call within a minute.
+    ///
+    /// It also works if the nodes have lost the job. A job with a period stores no outcome, so its last run is
+    /// repeated even if it has succeeded, but not during a pause.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// let day = std::time::Duration::from_secs(86_400);
+    /// let payment = redsync.once("lock:pay", day).at_most_once();
+    /// payment.run(async { Err::<(), _>("the bank is down") }).await?;
+    /// assert!(payment.is_done().await?);
+    ///
+    /// // The first `?` is for the nodes, the second for a refusal.
+    /// redsync.retry_job("lock:pay").await??;
+    /// assert!(!payment.is_done().await?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NoQuorum`] if too few nodes answer, and [`Error::InvalidOption`] for an invalid name. The inner
+    /// error is [`OrderRefusal::Running`], [`OrderRefusal::Succeeded`] or [`OrderRefusal::CannotScan`], or
+    /// [`OrderRefusal::UnknownJob`] if `name` is a pattern and names no job.
+    ///
+    /// # Cancel safety
+    ///
+    /// If dropped midway, the order may hold or not. Give it again.
+    pub async fn retry_job(
+        &self,
+        name: impl AsRef<str>,
+    ) -> Result<Result<Ordered, OrderRefusal>, Error> {
+        self.control_job(name.as_ref(), Action::Retry, |_| None)
+            .await
+    }
+
+    /// Calls off the run of the job `name` that is due or running, or else its next one. It does not stop a run that
+    /// has started, but no other machine takes over.
+    ///
+    /// # Errors
+    ///
+    /// As [`retry_job`](Self::retry_job). The inner error is [`OrderRefusal::UnknownJob`],
+    /// [`OrderRefusal::NoSchedule`] or [`OrderRefusal::CannotScan`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`retry_job`](Self::retry_job).
+    pub async fn skip_job(
+        &self,
+        name: impl AsRef<str>,
+    ) -> Result<Result<Ordered, OrderRefusal>, Error> {
+        self.control_job(name.as_ref(), Action::Skip, |_| None)
+            .await
+    }
+
+    /// Calls off all runs of the job `name` for `length`, from 1 s to 1,000 days, including one that is due
+    /// now. None is made up later. It replaces an earlier pause, and silences the job's earlier failures.
+    ///
+    /// # Errors
+    ///
+    /// As [`retry_job`](Self::retry_job), and [`Error::InvalidOption`] for an invalid length. The inner error is
+    /// [`OrderRefusal::UnknownJob`] or [`OrderRefusal::CannotScan`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`retry_job`](Self::retry_job).
+    pub async fn pause_job(
+        &self,
+        name: impl AsRef<str>,
+        length: Duration,
+    ) -> Result<Result<Ordered, OrderRefusal>, Error> {
+        self.control_job(name.as_ref(), Action::Pause(length), |_| None)
+            .await
+    }
+
+    /// Ends the pause of the job `name`, or else takes back the skip of a time that has yet to come. No time that has
+    /// passed is made up. It also works if the nodes have lost the job, and only its machines remember the pause.
+    ///
+    /// # Errors
+    ///
+    /// As [`retry_job`](Self::retry_job). A `name` that is a pattern and names no job is invalid.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`retry_job`](Self::retry_job).
+    pub async fn resume_job(&self, name: impl AsRef<str>) -> Result<Ordered, Error> {
+        let resuming = self.control_job(name.as_ref(), Action::Resume, |_| None);
+        let invalid = InvalidOption::new("name", "it is a pattern, and names no job");
+        resuming.await?.map_err(|_| invalid.into())
+    }
+
+    /// Performs `action` for the `redsync` command. `memory` gets the job's period, if it has one, and returns this
+    /// machine's local record of it.
+    #[doc(hidden)]
+    pub async fn control_job(
+        &self,
+        name: &str,
+        action: Action,
+        memory: impl FnOnce(Option<Duration>) -> Option<Arc<dyn JobMemory>>,
+    ) -> Result<Result<Ordered, OrderRefusal>, Error> {
+        if let Action::Pause(length) = action
+            && (length.as_secs() == 0 || length > LONGEST)
+        {
+            let reason = "its length must be from 1 s to 1,000 days";
+            return Err(InvalidOption::new("pause", reason).into());
+        }
+        let store = JobStore::for_operator(&self.engine, name)?;
+
+        // SAFETY RULE (protocol §12): a retry reads the records before the lock. If that is free afterwards, their
+        // runs have ended.
+        let mut records = Vec::new();
+        if action == Action::Retry {
+            self.wait_until_start_is_past(&store.job).await?;
+            records = self.scheduled_records(&store).await?;
+        }
+        let mut snapshot = store.snapshot().await?.complete()?;
+        if action == Action::Retry && snapshot.history.lacks_outcome() {
+            self.engine.clock.sleep(OUTCOME_DELAY).await;
+            store.confirm_crash(&mut snapshot).await?;
+        }
+
+        let mut job = Controlled::new(self, store, snapshot);
+        job.scan_for_period().await?;
+        job.add_local_record(LocalStore(memory(job.periodic.period())));
+        match action {
+            Action::Retry => job.retry(&records).await,
+            Action::Skip => job.skip().await,
+            Action::Pause(length) => job.pause(length).await,
+            Action::Resume => job.resume().await,
+        }
+    }
+}
+
+impl Redsync {
+    /// Orders a retry, if the lease `name` of `holder`, which was just removed by force, was the record of a job's
+    /// last run.
+    pub(crate) async fn retry_removed(
+        &self,
+        name: &LockName,
+        holder: &Holder,
+    ) -> Result<(), Error> {
+        let removed = Entry::parse(holder.clone()).map(|record| record.scheduled);
+        let job = match (Period::job_of(name), ScheduledTime::job_of(name), removed) {
+            _ if holder.renews() == Some(true) || EntryKind::job_of(name).is_some() => {
+                return Ok(());
+            }
+            (Some((job, _, true)), ..) | (None, Some(job), Some(_)) => job,
+            _ => return Ok(()),
+        };
+        let store = JobStore::for_operator(&self.engine, job)?;
+        let mut records = match removed {
+            Some(_) => self.scheduled_records(&store).await?,
+            None => Vec::new(),
+        };
+        // The entries only shorten the order's life, and this user may not be allowed to read them.
+        let snapshot = store.snapshot().await?;
+        let mut job = Controlled::new(self, store, snapshot);
+
+        let time = removed.map(|removed| removed.time);
+        records.retain(|record| !job.snapshot.order.order.voids(record.id()));
+        if records
+            .iter()
+            .any(|record| Some(record.scheduled.time) > time)
+        {
+            return Ok(());
+        }
+        // A node that has missed a run has this one under the other name.
+        let same = records
+            .iter()
+            .filter(|record| Some(record.scheduled.time) == time);
+        for holder in same.map(|record| &record.holder).chain([holder]) {
+            job.snapshot.order.void(job.snapshot.clock, holder);
+        }
+
+        // A retry also frees the current time from a pause or a skip, and this record may be of another time.
+        let timeline = job.timeline();
+        let is_other_called_off = (timeline.current().zip(removed)).is_some_and(|(current, it)| {
+            current.time != it.time && timeline.order().calls_off(current)
+        });
+        if !is_other_called_off {
+            job.snapshot.order.order.retry(job.snapshot.clock, time);
+        }
+        job.write(None).await.map(drop)
+    }
+
+    /// Waits until the nodes' uptime is sure to show that they started before a retry. Only then does that end their
+    /// doubt. In a cluster, the job's records may be on other servers than its lock.
+    async fn wait_until_start_is_past(&self, job: &LockName) -> Result<(), Error> {
+        let [one, other] = ScheduledTime::names(job)?;
+        let (lock, one, other) =
+            tokio::try_join!(self.inspect(job), self.inspect(&one), self.inspect(&other))?;
+        let nodes = [&lock, &one, &other].into_iter().flat_map(|it| it.nodes());
+        let waits = nodes.map(|node| match node.uptime {
+            Uptime::AtLeast(uptime) => UPTIME_ROUNDING.saturating_sub(uptime),
+            Uptime::Contested(left) => left + UPTIME_ROUNDING,
+            Uptime::Unbroken | Uptime::Unknown => Duration::ZERO,
+        });
+
+        let wait = waits.max().unwrap_or_default();
+        if !wait.is_zero() && !matches!(lock.state(), LockState::Held(_)) {
+            self.engine.clock.sleep(wait).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the records of a job with a schedule, on all nodes that answer.
+    async fn scheduled_records(&self, store: &JobStore) -> Result<Vec<Entry>, Error> {
+        let [one, other] = ScheduledTime::names(&store.job)?;
+        let (one, other) = tokio::try_join!(self.inspect(&one), self.inspect(&other))?;
+        scheduled::records_in(store, &[one, other])
+    }
+}
+
+/// A job that is about to get an order.
+struct Controlled<'a> {
+    redsync: &'a Redsync,
+    store: JobStore,
+    /// The actions change its order.
+    snapshot: Snapshot,
+    /// Its records, if it has a period.
+    periodic: ListedRuns,
+    scan: Scan,
+    local: LocalStore,
+    /// The part of the local record that counts.
+    remembered: LocalRecord,
+}
+
+/// What the scan for a job with a period has shown, besides its records.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scan {
+    Nothing,
+    Refused,
+    /// Read as a pattern, the job's name matches other jobs.
+    OtherJobs,
+}
+
+/// # Reading the job
+impl<'a> Controlled<'a> {
+    fn new(redsync: &'a Redsync, store: JobStore, mut snapshot: Snapshot) -> Self {
+        // Orders go by the nodes' clock.
+        snapshot.history.now = snapshot.clock;
+        Self {
+            redsync,
+            store,
+            snapshot,
+            periodic: ListedRuns::default(),
+            scan: Scan::Nothing,
+            local: LocalStore::default(),
+            remembered: LocalRecord::default(),
+        }
+    }
+
+    /// Looks for records with a period, unless the job keeps to a schedule. It may have moved from a schedule to a
+    /// period, while its entries last.
+    async fn scan_for_period(&mut self) -> Result<(), Error> {
+        let (history, name) = (&mut self.snapshot.history, &self.store.job);
+        let since = match history.baseline() {
+            Some(last) if history.now.as_secs() < last.scheduled.until => return Ok(()),
+            Some(last) => last.holder.since().unwrap_or(0),
+            None => 0,
+        };
+
+        let keys = format!("{}*{}*", literal_start(name.as_str()), Period::INFIX);
+        let listing = self.redsync.list(&Search::matching(keys)?).await?;
+        if listing.failures.len() > self.store.engine.quorum.tolerated() {
+            if !listing
+                .failures
+                .iter()
+                .any(|it| matches!(it, NodeError::Failed { .. }))
+            {
+                return Err(self.store.no_quorum(Operation::Inspect, listing.failures));
+            }
+            self.scan = Scan::Refused;
+        }
+
+        let names = listing.locks.iter().map(|lock| &lock.name);
+        let mut jobs =
+            names.filter_map(|it| scheduled_job_of(it).or(Period::job_of(it).map(|it| it.0)));
+        if let Ok(pattern) = Pattern::new(name.as_str())
+            && jobs.any(|job| job != name.as_str() && pattern.matches(job))
+        {
+            self.scan = Scan::OtherJobs;
+        }
+
+        self.periodic = ListedRuns::in_listing(&listing, name, since);
+        if !self.periodic.records.is_empty() {
+            *history = History {
+                now: history.now,
+                holder: history.holder.take(),
+                ..History::default()
+            };
+        }
+        Ok(())
+    }
+
+    /// Adds the pause or the skip that only this machine remembers. Not for an unknown job, because a pause on the
+    /// nodes would pass that off as a job with a period.
+    fn add_local_record(&mut self, local: LocalStore) {
+        // On a server for tests, only a job that runs at most once becomes unknown.
+        let start = self.snapshot.history.start.as_ref();
+        let is_at_most_once = start.is_some_and(Entry::is_at_most_once)
+            || self.timeline().summary().is_some_and(|it| it.is_unknown);
+        if self.is_known() && local_record::counts(&self.store.engine, is_at_most_once) {
+            let (stored, clock) = (&mut self.snapshot.order.order, self.snapshot.clock);
+            self.remembered = local
+                .load()
+                .reconcile(stored, clock, ScheduledTime::TOLERANCE);
+            *stored = self.remembered.order;
+        }
+        self.local = local;
+    }
+
+    fn timeline(&self) -> Timeline {
+        self.snapshot.timeline(self.remembered)
+    }
+
+    /// A long pause outlasts the records of a job with a period, so the order counts too.
+    fn is_known(&self) -> bool {
+        self.snapshot.history.baseline().is_some()
+            || !self.periodic.records.is_empty()
+            || self.snapshot.order.order.proves_job()
+    }
+
+    /// Returns true if the operator has passed a pattern, as to the job list. A job that the nodes have lost may
+    /// have `?` or `[` in its own name.
+    fn is_pattern(&self) -> bool {
+        let name = self.store.job.as_str();
+        let may_be_pattern = name.contains(['?', '[']) && self.scan != Scan::Nothing;
+        !self.is_known() && (name.contains('*') || may_be_pattern)
+    }
+
+    fn unknown(&self) -> OrderRefusal {
+        match self.scan {
+            Scan::Refused => OrderRefusal::CannotScan,
+            Scan::Nothing | Scan::OtherJobs => OrderRefusal::UnknownJob,
+        }
+    }
+}
+
+type Answer = Result<Result<Ordered, OrderRefusal>, Error>;
+
+/// # The actions
+impl Controlled<'_> {
+    /// `records` are those that the nodes had before the job's lock was read.
+    async fn retry(mut self, records: &[Entry]) -> Answer {
+        let (timeline, now) = (self.timeline(), self.snapshot.clock);
+        let current = timeline.current();
+        if self.is_pattern() {
+            return Ok(Err(OrderRefusal::UnknownJob));
+        }
+        if self.scan == Scan::Refused
+            && self.snapshot.history.last_attempt().is_none()
+            && current.is_none()
+        {
+            return Ok(Err(OrderRefusal::CannotScan));
+        }
+        if self.is_running().await? {
+            return Ok(Err(OrderRefusal::Running));
+        }
+        if timeline.has_succeeded() {
+            return Ok(Err(OrderRefusal::Succeeded));
+        }
+
+        let is_in_the_way = |record: &&Entry| match current {
+            Some(current) => record.scheduled.covers(current),
+            None => now.as_secs() < record.scheduled.until,
+        };
+        let scheduled = records.iter().filter(is_in_the_way).map(|it| &it.holder);
+        for holder in scheduled.chain(self.periodic.records.iter().map(|(_, holder)| holder)) {
+            self.snapshot.order.void(now, holder);
+        }
+        let time = current.map(|current| current.time);
+        self.snapshot.order.order.retry(now, time);
+
+        // Only a run that has started since `records` were read can still be in the way.
+        if current.is_some_and(|current| !self.timeline().is_open(current)) {
+            return Ok(Err(OrderRefusal::Running));
+        }
+        self.write(time).await.map(Ok)
+    }
+
+    async fn is_running(&self) -> Result<bool, Error> {
+        if self.snapshot.history.holder.is_some() || self.periodic.records.is_empty() {
+            return Ok(self.snapshot.history.holder.is_some());
+        }
+        // The scan has read records after the lock.
+        let inspection = self.redsync.inspect(&self.store.job).await?;
+        Ok(inspection.holder().is_some())
+    }
+
+    async fn skip(mut self) -> Answer {
+        let timeline = self.timeline();
+        let time = match timeline.time_to_skip() {
+            Some(time) => time,
+            None if self.periodic.records.is_empty() => return Ok(Err(self.unknown())),
+            None => return Ok(Err(OrderRefusal::NoSchedule)),
+        };
+
+        let order = &mut self.snapshot.order.order;
+        // The skip of a later time stays, also if an edit of the schedule has moved it.
+        order.skip = timeline.order().skip;
+        order.skip(self.snapshot.clock, time);
+        self.write(Some(time.time)).await.map(Ok)
+    }
+
+    async fn pause(mut self, length: Duration) -> Answer {
+        if !self.is_known() {
+            return Ok(Err(self.unknown()));
+        }
+        let Snapshot {
+            history,
+            order,
+            clock,
+            ..
+        } = &mut self.snapshot;
+        // The pause silences only an earlier failure, and a crash has no date yet.
+        if let Some(start) = history.crashed_start() {
+            self.store.store_crash(start, *clock, None).await;
+        }
+
+        order.order.pause(*clock, length);
+        order.paused_by = Some(self.store.owner.as_str().to_owned());
+        self.write(None).await.map(Ok)
+    }
+
+    async fn resume(mut self) -> Answer {
+        // This machine may remember a job that the nodes have lost.
+        if self.is_pattern() && self.local.load() == LocalRecord::default() {
+            return Ok(Err(OrderRefusal::UnknownJob));
+        }
+        let now = self.snapshot.clock;
+        let coming_skip = |job: &Self| {
+            let skipped = Duration::from_secs(job.timeline().order().skip?.value.time);
+            (skipped > now).then_some(skipped)
+        };
+        let skipped = coming_skip(&self);
+        let ended_pause = self.snapshot.order.order.paused_until(now);
+
+        (self.snapshot.order.order).resume(now, skipped.map(|time| time.as_secs()));
+        let ended_skip = if coming_skip(&self).is_none() {
+            skipped
+        } else {
+            None
+        };
+        Ok(Ok(Ordered {
+            ended_pause,
+            ended_skip,
+            ..self.write(None).await?
+        }))
+    }
+
+    /// Stores the order, which is about the `scheduled` time, and returns what follows from it.
+    async fn write(&self, scheduled: Option<u64>) -> Result<Ordered, Error> {
+        let (order, now) = (self.snapshot.order.order, self.snapshot.clock);
+        let timeline = self.timeline();
+
+        // A call counts for a time until the next one has come. For a job that the nodes have lost, the order must
+        // last until each machine that remembers it has called.
+        let until_next = timeline.current().map(|current| {
+            let next = timeline.first_to_run_after(current);
+            let after_order = next.saturating_sub(order.end().max(now.as_secs()));
+            Duration::from_secs(after_order).max(current.gap() * 2)
+        });
+        let gap = self.periodic.period().or(until_next).unwrap_or(LONGEST);
+        (self
+            .store
+            .write_order(self.snapshot.order.clone(), now, gap))
+        .await?;
+
+        self.local.change(|local| {
+            local.order = local.reconcile(&order, now, ScheduledTime::TOLERANCE).order;
+        });
+        self.keep_listed(order.end() + gap.as_secs()).await;
+
+        let paused_until = order.paused_until(now);
+        let next = match timeline.next_run() {
+            Some(next) => Some(Duration::from_secs(next)),
+            None if self.is_known() => {
+                let due = now + self.periodic.due_in(&order);
+                Some(due.max(paused_until.unwrap_or_default()))
+            }
+            None => None,
+        };
+        Ok(Ordered {
+            scheduled: scheduled.map(Duration::from_secs),
+            paused_until,
+            next,
+            is_due: next.is_some_and(|next| next <= now),
+            is_running: self.snapshot.history.holder.is_some(),
+            ended_pause: None,
+            ended_skip: None,
+        })
+    }
+
+    /// Keeps the job on the list `until` then. Its entries would expire 30 days after the first time that is called
+    /// off.
+    async fn keep_listed(&self, until: u64) {
+        let history = &self.snapshot.history;
+        let (Some(baseline), Some((text, zone))) = (history.baseline(), history.schedule()) else {
+            return;
+        };
+        let after = baseline.scheduled;
+        if self.snapshot.order.order.end() <= after.until {
+            return;
+        }
+
+        let registration = match history.registration.as_ref().map(Registration::in_entry) {
+            Some(registration) if registration.after == after => registration,
+            _ => Registration { after, lost: None },
+        };
+        let text = text.to_owned();
+        (self
+            .store
+            .register(registration, &ScheduleLabel { text, zone }, until))
+        .await;
+    }
+}
+
+/// The longest pause, which is also the longest period.
+const LONGEST: Duration = Duration::from_hours(1000 * 24);
+
+/// A server's uptime is in whole seconds, the client takes one more off, and the order takes a moment.
+const UPTIME_ROUNDING: Duration = Duration::from_secs(3);

@@ -1,0 +1,166 @@
+//! Defines what the job list shows of one scheduled job. All of it comes from the job's [`Timeline`].
+
+use std::time::Duration;
+
+use super::store::snapshot::Snapshot;
+use crate::node::Holder;
+use crate::protocol::{Entry, History, LocalRecord, LockName, Summary, Timeline};
+
+/// What the nodes know about a job with a schedule: the result of
+/// [`Redsync::job`](crate::Redsync::job).
+///
+/// Points in time count from 1970.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Job {
+    /// The job's name, which is that of its lock.
+    pub name: LockName,
+    /// The text of its schedule. `None` if the nodes have only its run record.
+    pub schedule: Option<String>,
+    /// The first scheduled time that has not started, and is not called off.
+    pub next: Duration,
+    /// The first scheduled time since the last success. It does not advance while the job fails,
+    /// hangs or is not called, so one alert on it covers all three. Zero if the job has failed and
+    /// never succeeded.
+    pub due: Duration,
+    /// Who holds the job's lock.
+    pub running: Option<Holder>,
+    /// How long that holder has been running the job, if that is known.
+    pub running_for: Option<Duration>,
+    /// The last attempt that succeeded, or whose outcome is [unknown](JobOutcome::Unknown).
+    pub last_success: Option<JobAttempt>,
+    /// The last attempt that failed, even if a later one has succeeded.
+    pub last_failure: Option<JobAttempt>,
+    /// The end of its [pause](crate::Redsync::pause_job), if it is paused.
+    pub paused_until: Option<Duration>,
+    /// The owner label of who has paused it.
+    pub paused_by: Option<String>,
+    summary: Summary,
+}
+
+impl Job {
+    /// Returns the job's state when it was read, if a run may start as late as `grace` after its
+    /// time.
+    ///
+    /// Runs never overlap, so `grace` must be longer than the longest run, plus any random delay.
+    pub fn state(&self, grace: Duration) -> JobState {
+        if self.summary.is_failing {
+            JobState::Failed
+        } else if self.summary.late_by > grace {
+            JobState::Overdue
+        } else if self.paused_until.is_some() {
+            JobState::Paused
+        } else if self.summary.is_unknown {
+            JobState::Unknown
+        } else if self.running.is_some() {
+            JobState::Running
+        } else {
+            JobState::Ok
+        }
+    }
+
+    /// Returns `None` if the job is unknown, or was taken off the list.
+    pub(super) fn new(name: LockName, snapshot: &Snapshot) -> Option<Self> {
+        let timeline: Timeline = snapshot.timeline(LocalRecord::default());
+        let (summary, history) = (timeline.summary()?, timeline.history());
+        let paused_until = timeline.order().paused_until(history.now);
+        Some(Self {
+            name,
+            schedule: history.schedule().map(|(text, _)| text.to_owned()),
+            next: Duration::from_secs(summary.next),
+            due: Duration::from_secs(summary.due),
+            running: history.holder.clone(),
+            running_for: history.running_for(),
+            last_success: JobAttempt::last_success(history),
+            last_failure: JobAttempt::last_failure(history),
+            paused_until,
+            paused_by: paused_until.and(snapshot.order.paused_by.clone()),
+            summary,
+        })
+    }
+}
+
+/// The state of a [`Job`]. If several apply, the first of `Failed`, `Overdue`, `Paused`, `Unknown` and `Running`
+/// counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobState {
+    /// An attempt has failed or crashed, and none has succeeded since. A pause silences a failure that precedes it.
+    Failed,
+    /// A time is due, and has not started within the grace period.
+    Overdue,
+    /// The job's lock is held.
+    Running,
+    /// The job's lock is free, and nothing is missing.
+    Ok,
+    /// An operator has paused the job.
+    Paused,
+    /// The nodes have lost their data, and no machine knows whether the last time has succeeded. This ends with the
+    /// next run, or when an operator retries, skips or pauses the job.
+    Unknown,
+}
+
+/// One attempt to run a scheduled time.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct JobAttempt {
+    /// The scheduled time, counted from 1970.
+    pub scheduled: Duration,
+    /// Who made the attempt. [`Holder::since`] is when, by the clock of that machine.
+    pub holder: Holder,
+    /// How it ended.
+    pub outcome: JobOutcome,
+    /// How long it took, if that is known.
+    pub took: Option<Duration>,
+    /// The exit code of a command that failed.
+    pub exit_code: Option<i32>,
+    /// Why it failed, in a few fixed words. This is never the text of the job's error.
+    pub reason: Option<String>,
+}
+
+impl JobAttempt {
+    fn new(entry: &Entry, outcome: JobOutcome, reason: Option<&str>) -> Self {
+        Self {
+            scheduled: Duration::from_secs(entry.scheduled.time),
+            holder: entry.holder.clone(),
+            outcome,
+            took: entry.value("took").map(Duration::from_millis),
+            exit_code: entry.value("code"),
+            reason: reason.map(str::to_owned),
+        }
+    }
+
+    fn last_success(history: &History) -> Option<Self> {
+        Some(match history.last_success()? {
+            (success, true) => Self::new(success, JobOutcome::Succeeded, None),
+            (record, false) => Self::new(record, JobOutcome::Unknown, None),
+        })
+    }
+
+    fn last_failure(history: &History) -> Option<Self> {
+        if let Some(record) = history.future_record() {
+            let reason = "its run record is for a future time, so a clock is or was wrong";
+            return Some(Self::new(record, JobOutcome::Failed, Some(reason)));
+        }
+        let failure = history.last_failure()?;
+        Some(if failure.is_crash() || history.crashed_start().is_some() {
+            Self::new(failure, JobOutcome::Crashed, Some(Entry::CRASH_REASON))
+        } else {
+            Self::new(failure, JobOutcome::Failed, failure.text())
+        })
+    }
+}
+
+/// How a [`JobAttempt`] ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobOutcome {
+    /// It succeeded.
+    Succeeded,
+    /// It failed.
+    Failed,
+    /// It started, and then its lock ended without an outcome. Its process was probably killed.
+    Crashed,
+    /// Only its run record exists. A job that runs at most once may have failed.
+    Unknown,
+}

@@ -1,0 +1,68 @@
+//! Loads and stores a machine's [`LocalRecord`] of a job (protocol §12).
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use crate::engine::Engine;
+use crate::protocol::{LocalRecord, PauseMode};
+
+/// A place on this machine for 48 bytes about one job, for [`Once::memory`](crate::Once::memory).
+///
+/// The bytes belong to one job, on one set of nodes with one prefix. They hold no secret. Both methods are called
+/// on the job's task, so they must be quick. If they fail, the job goes on without its local record.
+pub trait JobMemory: Debug + Send + Sync + 'static {
+    /// Returns the bytes that were last stored, or zeros.
+    fn load(&self) -> [u8; 48];
+
+    /// Replaces them.
+    fn store(&self, bytes: [u8; 48]);
+}
+
+/// Where a job keeps its local record. Without a place, the record is always empty.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LocalStore(pub(super) Option<Arc<dyn JobMemory>>);
+
+impl LocalStore {
+    pub(super) fn load(&self) -> LocalRecord {
+        let bytes = self.0.as_ref().map(|memory| memory.load());
+        bytes.map_or_default(LocalRecord::from_bytes)
+    }
+
+    pub(super) fn change(&self, change: impl FnOnce(&mut LocalRecord)) {
+        let Some(memory) = &self.0 else { return };
+        let before = memory.load();
+        let mut record = LocalRecord::from_bytes(before);
+        change(&mut record);
+        if record.to_bytes() != before {
+            memory.store(record.to_bytes());
+        }
+    }
+}
+
+/// Returns true if a local record counts on these nodes. Tests empty their server and expect the job to run again,
+/// so on such a server it counts only for a job that runs `at_most_once`.
+pub(super) fn counts(engine: &Engine, at_most_once: bool) -> bool {
+    let mut servers = engine
+        .nodes
+        .iter()
+        .filter_map(|node| node.server_run())
+        .peekable();
+    let is_on_loopback = servers.peek().is_some() && servers.all(|server| server.is_local);
+    at_most_once || !(is_on_loopback || engine.defaults.pause_mode == PauseMode::Off)
+}
+
+/// A local record that ends with its process.
+#[cfg(feature = "schedule")]
+#[derive(Debug, Default)]
+pub(super) struct InProcess(crate::sync::Mutex<LocalRecord>);
+
+#[cfg(feature = "schedule")]
+impl JobMemory for InProcess {
+    fn load(&self) -> [u8; 48] {
+        self.0.lock().to_bytes()
+    }
+
+    fn store(&self, bytes: [u8; 48]) {
+        *self.0.lock() = LocalRecord::from_bytes(bytes);
+    }
+}
