@@ -53,8 +53,7 @@ pub(super) async fn order(
     name: &str,
     report: &Report,
 ) -> Result<Exit, Failure> {
-    let memory =
-        |period| Some(Arc::new(CopyFile::open(client, name, period)?) as Arc<dyn JobMemory>);
+    let memory = CopyFile::open(client, name, None).map(|it| Arc::new(it) as Arc<dyn JobMemory>);
     let ordered = client.redsync.control_job(name, action, memory).await?;
     let ordered = ordered.map_err(|refusal| explain(refusal, client, name))?;
 

@@ -393,7 +393,7 @@ const JOBS: Topic = Topic {
         ),
         (
             "1",
-            "With --check, a job is failed, overdue, unknown or missing. Otherwise an error.",
+            "With --check, a job is in trouble or missing. Otherwise an error.",
         ),
         codes::USAGE,
         ("69", "Too few nodes responded."),

@@ -54,6 +54,11 @@ impl Entry {
         self.value("attempt")
     }
 
+    /// For a tombstone, returns the last attempt before the job was taken off the list.
+    pub(crate) fn forgotten_attempt(&self) -> Option<u32> {
+        self.value("forgotten")
+    }
+
     /// Returns true if the attempt wrote its run record before its work.
     pub fn is_at_most_once(&self) -> bool {
         self.value("at_most_once") == Some(true)

@@ -28,31 +28,53 @@ pub struct History {
     pub failure: Option<Entry>,
 }
 
+/// What shows that an attempt has succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evidence {
+    /// Its outcome, or a run record that is known to follow the work.
+    Certain,
+    /// Only a run record. The attempt may have written that before its work, and failed.
+    OnlyRecord,
+}
+
 /// # The schedule
 impl History {
     /// Returns the entry that has the job's current schedule: the last attempt, or a registration that is newer.
     /// The times after its own are expected to run. `None` if the job is not listed.
     pub fn baseline(&self) -> Option<&Entry> {
-        let (registration, last) = match (&self.registration, self.last_attempt()) {
-            (None, last) => return last,
-            (Some(registration), last) => (registration, last),
+        let (Some(registration), last) = (&self.registration, self.last_attempt()) else {
+            return self.last_attempt();
         };
-
-        if let Some(forgotten) = registration.value::<u32>("forgotten") {
-            let has_started_again = last?.scheduled.time > registration.scheduled.time
-                || self.last_attempt_id() != forgotten;
-            return if has_started_again { last } else { None };
+        if self.is_forgotten() {
+            return None;
         }
-
         let Some(last) = last else {
             return Some(registration);
         };
-        let is_newer = if registration.scheduled.schedule == last.scheduled.schedule {
+
+        // Times of one schedule can be compared without a clock. Those of two schedules say nothing about which
+        // came into use later, so the writers' clocks decide.
+        let is_newer = if registration.forgotten_attempt().is_some() {
+            false
+        } else if registration.scheduled.schedule == last.scheduled.schedule {
             registration.scheduled.until > last.scheduled.until
         } else {
             registration.holder.since() > last.holder.since()
         };
         Some(if is_newer { registration } else { last })
+    }
+
+    /// Returns true if an operator has taken the job off the list, and no attempt has started since.
+    pub(crate) fn is_forgotten(&self) -> bool {
+        let Some(tombstone) = &self.registration else {
+            return false;
+        };
+        let Some(forgotten) = tombstone.forgotten_attempt() else {
+            return false;
+        };
+        self.last_attempt().is_none_or(|last| {
+            last.scheduled.time <= tombstone.scheduled.time && self.last_attempt_id() == forgotten
+        })
     }
 
     /// Returns the text of the job's current schedule, and the name of its callers' time zone.
@@ -110,16 +132,19 @@ impl History {
         self.attempts().max_by_key(|entry| entry.scheduled.time)
     }
 
-    /// Returns the last success. Also returns false if that is only a run record, whose attempt may have written
-    /// it before the work, and failed.
-    pub fn last_success(&self) -> Option<(&Entry, bool)> {
+    /// Returns the last success, and what shows it.
+    pub fn last_success(&self) -> Option<(&Entry, Evidence)> {
         let succeeded = self.success.as_ref().map(|entry| entry.scheduled.time);
         match self.record_of_success() {
             Some(record) if Some(record.scheduled.time) > succeeded => {
                 let started = self.start.as_ref().map(|start| start.scheduled.time);
-                Some((record, started == Some(record.scheduled.time)))
+                if started == Some(record.scheduled.time) {
+                    Some((record, Evidence::Certain))
+                } else {
+                    Some((record, Evidence::OnlyRecord))
+                }
             }
-            _ => Some((self.success.as_ref()?, true)),
+            _ => Some((self.success.as_ref()?, Evidence::Certain)),
         }
     }
 

@@ -167,6 +167,17 @@ impl Order {
         }
     }
 
+    /// Lets a retry that names no time stand for the `calendar`'s time when it was given. Not if the `stored` order
+    /// calls that off, because the operator was then told that the job is not due.
+    pub(crate) fn complete_retry(&mut self, calendar: &dyn Calendar, stored: &Self) {
+        if let Some(retry) = self.retry.as_mut().filter(|retry| retry.value == 0)
+            && let Some(time) = calendar.time_at(retry.number / 1_000)
+            && !stored.calls_off(time)
+        {
+            retry.value = time.time;
+        }
+    }
+
     /// Drops the retry if `recorded` is the run that followed it. A retry overrules a pause or a skip only once.
     pub(crate) fn end_retry_at(&mut self, recorded: ScheduledTime) {
         self.retry
@@ -214,12 +225,12 @@ impl Order {
         self.retries_after(0, time)
     }
 
-    /// Returns true if `time` was retried after the order with this `number`. A retry is for the time that it names,
-    /// and for the one that was current then: the operator may not have known the caller's schedule or zone.
+    /// Returns true if `time` was retried after the order with this `number`. A retry that names a time is also for
+    /// the one that was current when it was given: the operator may not have known the caller's schedule or zone.
     fn retries_after(&self, number: u64, time: ScheduledTime) -> bool {
         self.retry.is_some_and(|retry| {
             let was_current = (time.time..time.until).contains(&(retry.number / 1_000));
-            retry.number > number && (retry.value == time.time || was_current)
+            retry.number > number && (retry.value == time.time || retry.value != 0 && was_current)
         })
     }
 
@@ -447,8 +458,7 @@ mod tests {
 
         let whole = [true, true, true, false];
         assert_eq!(then(|order, now| order.skip(now, night(1))), whole);
-        let retried = then(|order, now| order.retry(now, None));
-        assert_eq!(retried, [true, false, true, false]);
+        assert_eq!(then(|order, now| order.retry(now, None)), whole);
         assert_eq!(then(|order, now| order.remove(now, 1)), whole);
         let shortened = [true, true, false, false];
         assert_eq!(then(|order, now| order.resume(now, None)), shortened);

@@ -13,7 +13,7 @@ use core::fmt::Debug;
 use core::time::Duration;
 
 use crate::job::order::millis;
-use crate::{Entry, History, LocalRecord, LostRuns, Order, Registration, ScheduledTime};
+use crate::{Entry, Evidence, History, LocalRecord, LostRuns, Order, Registration, ScheduledTime};
 
 /// The times of a schedule.
 pub trait Calendar: Debug + Send + Sync {
@@ -22,7 +22,7 @@ pub trait Calendar: Debug + Send + Sync {
 }
 
 /// All that a reader knows about a scheduled job. A call may leave out the lock and the entries, because they
-/// never keep it from running a time.
+/// are never an [`Obstacle`].
 #[derive(Clone, Debug)]
 pub struct Timeline {
     history: History,
@@ -103,6 +103,7 @@ impl Timeline {
         let [stored, order] = [stored, local.order].map(|mut order| {
             if let Some(calendar) = &calendar {
                 order.follow_edit(&**calendar);
+                order.complete_retry(&**calendar, &stored);
             }
             if let Some(record) = history.record() {
                 order.end_retry_at(record.scheduled);
@@ -186,7 +187,7 @@ impl Timeline {
             _ if is_running => Status::Running,
             (Some(failure), _) if self.is_dismissed(failure) => Status::Skipped,
             (Some(_), _) => Status::Failed,
-            (None, Some((success, true))) if covers(success) => Status::Succeeded,
+            (None, Some((success, Evidence::Certain))) if covers(success) => Status::Succeeded,
             (None, _) => Status::Recorded,
         })
     }
@@ -251,10 +252,6 @@ impl Timeline {
     /// Returns `None` if the job is not listed.
     pub fn summary(&self) -> Option<Summary> {
         let (history, current) = (&self.history, self.current()?);
-        let is_paused = self.order.paused_until(history.now).is_some();
-        let failure = history.open_failure().filter(|failure| {
-            !self.is_dismissed(failure) && !(is_paused && self.precedes_pause(failure))
-        });
         let unknown = self.unknown_times();
 
         // The latest time that needs no further start, and the first one that does.
@@ -263,40 +260,57 @@ impl Timeline {
             Some((_, last)) if last.time > baseline.time => last,
             _ => baseline,
         };
-        let next = self.first_to_run_after(last);
+        let mut next = self.first_to_run_after(last);
+        let mut late_by = self.late_by(last, next);
+        let mut due = self.first_without_success(last);
 
-        let has_dropped_runs = next > last.until || self.status(last) == Status::Skipped;
-        let mut summary = Summary {
-            next,
-            due: match failure {
-                Some(failure) => self.first_failed_time(failure),
-                None if is_paused || has_dropped_runs => next,
-                None => self.first_unfinished_time().unwrap_or(next),
-            },
-            late_by: self.late_by(last, next),
-            is_failing: failure.is_some(),
-            is_unknown: unknown.is_some(),
-        };
-
-        if let Some((since, _)) = unknown {
-            summary.due = summary.due.min(since);
-        }
         // A retry makes a time due that would otherwise count as done or called off.
         if self.is_open(current) && history.holder.is_none() {
-            let waited = history
-                .now
-                .saturating_sub(Duration::from_secs(current.time));
-            summary.late_by = summary.late_by.max(waited);
-            summary.due = summary.due.min(current.time);
+            late_by = late_by.max(
+                history
+                    .now
+                    .saturating_sub(Duration::from_secs(current.time)),
+            );
+            due = due.min(current.time);
             if self.status_of_attempt(current).is_none() {
-                summary.next = next.min(current.time);
+                next = next.min(current.time);
             }
         }
-        // All calls fail until the time of such a record, and none of them stores a failure.
-        if history.future_record().is_some() {
-            (summary.is_failing, summary.due) = (true, 0);
-        }
-        Some(summary)
+        Some(Summary {
+            next,
+            due,
+            late_by,
+            // All calls fail until the time of a future record, and none of them stores a failure.
+            is_failing: self.alarming_failure().is_some() || history.future_record().is_some(),
+            is_unknown: unknown.is_some(),
+        })
+    }
+
+    /// Returns the last failure, unless a success has followed, or an order silences it.
+    fn alarming_failure(&self) -> Option<&Entry> {
+        let failure = self.history.open_failure()?;
+        let is_silenced =
+            self.is_dismissed(failure) || self.is_paused() && self.precedes_pause(failure);
+        if is_silenced { None } else { Some(failure) }
+    }
+
+    fn is_paused(&self) -> bool {
+        self.order.paused_until(self.history.now).is_some()
+    }
+
+    /// Returns [`Summary::due`], if `last` is the latest time that needs no further start.
+    fn first_without_success(&self, last: ScheduledTime) -> u64 {
+        let next = self.first_to_run_after(last);
+        let is_called_off =
+            self.is_paused() || next > last.until || self.status(last) == Status::Skipped;
+        let first = match self.alarming_failure() {
+            _ if self.history.future_record().is_some() => 0,
+            Some(failure) => self.first_failed_time(failure),
+            None if is_called_off => next,
+            None => self.first_unfinished_time().unwrap_or(next),
+        };
+        self.unknown_times()
+            .map_or(first, |(since, _)| first.min(since))
     }
 
     /// Returns the first and the last of the times that are still unknown.
@@ -473,6 +487,15 @@ impl Timeline {
     /// lost their data. Without it, they would take the job for a new one, which has missed nothing.
     ///
     /// `seen` is the status that the machine last saw, and `due` the first time since the last success that it knows.
+    /// A registration makes the times after its own expected. So it names `time` if no call should run that, and
+    /// the previous time if one may.
+    ///
+    /// | the machine knows | the registration names | `time` is then |
+    /// | --- | --- | --- |
+    /// | that it has succeeded | `time` | recorded |
+    /// | that it has started at most once, or was called off | `time` | unknown |
+    /// | only that it was to run, at most once | the previous time | unknown |
+    /// | only that it was to run | the previous time | due |
     pub fn lost_runs(
         &self,
         time: ScheduledTime,
@@ -481,48 +504,56 @@ impl Timeline {
         due: u64,
     ) -> Option<Registration> {
         let history = &self.history;
-        let is_forgotten = history.registration.is_some() && history.baseline().is_none();
-        let is_known = self.status_of_attempt(time).is_some() || self.stored.retries(time);
         let registered = self.status_of_lost_run(time);
-        if is_forgotten || is_known || registered == Some(Status::Recorded) {
+        let do_nodes_know = self.status_of_attempt(time).is_some()
+            || self.order.retries(time)
+            || registered == Some(Status::Recorded);
+        if do_nodes_know || history.is_forgotten() {
             return None;
         }
+        let register = |after, lost| Some(Registration { after, lost });
 
         // The record of a job that runs at most once precedes the work, so it shows no success.
         let last_run = self.local.run.map(|run| run.began.as_secs());
         let has_run = last_run >= Some(time.time);
-        let register = |after, lost| Some(Registration { after, lost });
         if matches!(seen, Some(Status::Succeeded | Status::Recorded)) || has_run && !at_most_once {
             return register(time, Some(LostRuns::Succeeded));
         }
+        // Only a success is better than what the nodes have in these cases.
         if registered.is_some() || self.stored.calls_off(time) {
             return None;
         }
 
-        let unknown = LostRuns::Unknown {
-            since: self
-                .summary()
-                .map_or(due, |it| it.due.min(due))
-                .min(time.time),
+        let listed_due = self.summary().map_or(due, |summary| summary.due);
+        let unknown = Some(LostRuns::Unknown {
+            since: due.min(listed_due).min(time.time),
             noticed: millis(history.now).max(time.time * 1_000),
-        };
+        });
         if has_run || self.order.calls_off(time) {
-            return register(time, Some(unknown));
+            return register(time, unknown);
         }
 
         let was_to_run = match seen {
             Some(status) => status != Status::Skipped,
-            None => {
-                last_run.is_some() && history.last_attempt().is_none() && !self.is_expected(time)
-            }
+            // The machine remembers an earlier run, and the nodes have none.
+            None => last_run.is_some() && history.last_attempt().is_none(),
         };
-        // SAFETY RULE (protocol §12): another machine may have run the time, so a job that runs at most once waits
-        // for a retry. Any other is due, unless its call was refused.
-        let is_unknown = at_most_once && !self.is_open(time) || seen == Some(Status::Unknown);
-        match (was_to_run, is_unknown) {
-            (true, true) => register(self.previous(time)?, Some(unknown)),
-            (true, false) if !self.is_expected(time) => register(self.previous(time)?, None),
-            _ => None,
+        let was_refused = seen == Some(Status::Unknown);
+        let do_nodes_expect_it = self.is_expected(time);
+        // An order prolongs the registration, so an eviction may have taken all attempts and left that.
+        let may_have_lost_attempts = seen.is_none()
+            && do_nodes_expect_it
+            && history.last_attempt().is_none()
+            && self.stored != Order::default();
+        if was_refused
+            || at_most_once && (may_have_lost_attempts || was_to_run && !do_nodes_expect_it)
+        {
+            // SAFETY RULE (protocol §12): another machine may have run it, so the loop waits for a retry.
+            register(self.previous(time)?, unknown)
+        } else if was_to_run && !do_nodes_expect_it {
+            register(self.previous(time)?, None)
+        } else {
+            None
         }
     }
 

@@ -113,8 +113,7 @@ impl Redsync {
         &self,
         name: impl AsRef<str>,
     ) -> Result<Result<Ordered, OrderRefusal>, Error> {
-        self.control_job(name.as_ref(), Action::Retry, |_| None)
-            .await
+        self.control_job(name.as_ref(), Action::Retry, None).await
     }
 
     /// Calls off the run of the job `name` that is due or running, or else its next one. It does not stop a run that
@@ -132,8 +131,7 @@ impl Redsync {
         &self,
         name: impl AsRef<str>,
     ) -> Result<Result<Ordered, OrderRefusal>, Error> {
-        self.control_job(name.as_ref(), Action::Skip, |_| None)
-            .await
+        self.control_job(name.as_ref(), Action::Skip, None).await
     }
 
     /// Calls off all runs of the job `name` for `length`, from 1 s to 1,000 days, including one that is due
@@ -152,7 +150,7 @@ impl Redsync {
         name: impl AsRef<str>,
         length: Duration,
     ) -> Result<Result<Ordered, OrderRefusal>, Error> {
-        self.control_job(name.as_ref(), Action::Pause(length), |_| None)
+        self.control_job(name.as_ref(), Action::Pause(length), None)
             .await
     }
 
@@ -167,19 +165,18 @@ impl Redsync {
     ///
     /// As [`retry_job`](Self::retry_job).
     pub async fn resume_job(&self, name: impl AsRef<str>) -> Result<Ordered, Error> {
-        let resuming = self.control_job(name.as_ref(), Action::Resume, |_| None);
+        let resuming = self.control_job(name.as_ref(), Action::Resume, None);
         let invalid = InvalidOption::new("name", "it is a pattern, and names no job");
         resuming.await?.map_err(|_| invalid.into())
     }
 
-    /// Performs `action` for the `redsync` command. `memory` gets the job's period, if it has one, and returns this
-    /// machine's local record of it.
+    /// Performs `action` for the `redsync` command. `memory` has this machine's local record of the job.
     #[doc(hidden)]
     pub async fn control_job(
         &self,
         name: &str,
         action: Action,
-        memory: impl FnOnce(Option<Duration>) -> Option<Arc<dyn JobMemory>>,
+        memory: Option<Arc<dyn JobMemory>>,
     ) -> Result<Result<Ordered, OrderRefusal>, Error> {
         if let Action::Pause(length) = action
             && (length.as_secs() == 0 || length > LONGEST)
@@ -204,7 +201,7 @@ impl Redsync {
 
         let mut job = Controlled::new(self, store, snapshot);
         job.scan_for_period().await?;
-        job.add_local_record(LocalStore(memory(job.periodic.period())));
+        job.add_local_record(LocalStore(memory));
         match action {
             Action::Retry => job.retry(&records).await,
             Action::Skip => job.skip().await,
@@ -240,7 +237,7 @@ impl Redsync {
         let mut job = Controlled::new(self, store, snapshot);
 
         let time = removed.map(|removed| removed.time);
-        records.retain(|record| !job.snapshot.order.order.voids(record.id()));
+        records.retain(|record| !job.snapshot.stored.order.voids(record.id()));
         if records
             .iter()
             .any(|record| Some(record.scheduled.time) > time)
@@ -252,7 +249,7 @@ impl Redsync {
             .iter()
             .filter(|record| Some(record.scheduled.time) == time);
         for holder in same.map(|record| &record.holder).chain([holder]) {
-            job.snapshot.order.void(job.snapshot.clock, holder);
+            job.snapshot.stored.void(job.snapshot.clock, holder);
         }
 
         // A retry also frees the current time from a pause or a skip, and this record may be of another time.
@@ -261,7 +258,7 @@ impl Redsync {
             current.time != it.time && timeline.order().calls_off(current)
         });
         if !is_other_called_off {
-            job.snapshot.order.order.retry(job.snapshot.clock, time);
+            job.snapshot.stored.order.retry(job.snapshot.clock, time);
         }
         job.write(None).await.map(drop)
     }
@@ -376,19 +373,22 @@ impl<'a> Controlled<'a> {
         Ok(())
     }
 
-    /// Adds the pause or the skip that only this machine remembers. Not for an unknown job, because a pause on the
-    /// nodes would pass that off as a job with a period.
+    /// Lets the answer allow for what only this machine remembers. That is never written to the nodes, because the
+    /// machine may have missed a resumption.
     fn add_local_record(&mut self, local: LocalStore) {
-        // On a server for tests, only a job that runs at most once becomes unknown.
-        let start = self.snapshot.history.start.as_ref();
-        let is_at_most_once = start.is_some_and(Entry::is_at_most_once)
+        let history = &self.snapshot.history;
+        // This matters only on loopback, where no other job becomes unknown.
+        let is_at_most_once = history.start.as_ref().is_some_and(Entry::is_at_most_once)
             || self.timeline().summary().is_some_and(|it| it.is_unknown);
-        if self.is_known() && local_record::counts(&self.store.engine, is_at_most_once) {
-            let (stored, clock) = (&mut self.snapshot.order.order, self.snapshot.clock);
-            self.remembered = local
-                .load()
-                .reconcile(stored, clock, ScheduledTime::TOLERANCE);
-            *stored = self.remembered.order;
+        let remembered = local.load();
+        // A later run in the middle of the pause shows that this machine has missed its end.
+        let is_outdated =
+            (remembered.order.pause.zip(history.last_attempt())).is_some_and(|(pause, last)| {
+                (pause.number..pause.value).contains(&last.scheduled.time.saturating_mul(1_000))
+                    && self.snapshot.stored.order.pause.is_none()
+            });
+        if local_record::counts(&self.store.engine, is_at_most_once) && !is_outdated {
+            self.remembered = remembered;
         }
         self.local = local;
     }
@@ -401,7 +401,7 @@ impl<'a> Controlled<'a> {
     fn is_known(&self) -> bool {
         self.snapshot.history.baseline().is_some()
             || !self.periodic.records.is_empty()
-            || self.snapshot.order.order.proves_job()
+            || self.snapshot.stored.order.proves_job()
     }
 
     /// Returns true if the operator has passed a pattern, as to the job list. A job that the nodes have lost may
@@ -450,10 +450,10 @@ impl Controlled<'_> {
         };
         let scheduled = records.iter().filter(is_in_the_way).map(|it| &it.holder);
         for holder in scheduled.chain(self.periodic.records.iter().map(|(_, holder)| holder)) {
-            self.snapshot.order.void(now, holder);
+            self.snapshot.stored.void(now, holder);
         }
         let time = current.map(|current| current.time);
-        self.snapshot.order.order.retry(now, time);
+        self.snapshot.stored.order.retry(now, time);
 
         // Only a run that has started since `records` were read can still be in the way.
         if current.is_some_and(|current| !self.timeline().is_open(current)) {
@@ -479,7 +479,7 @@ impl Controlled<'_> {
             None => return Ok(Err(OrderRefusal::NoSchedule)),
         };
 
-        let order = &mut self.snapshot.order.order;
+        let order = &mut self.snapshot.stored.order;
         // The skip of a later time stays, also if an edit of the schedule has moved it.
         order.skip = timeline.order().skip;
         order.skip(self.snapshot.clock, time);
@@ -492,7 +492,7 @@ impl Controlled<'_> {
         }
         let Snapshot {
             history,
-            order,
+            stored,
             clock,
             ..
         } = &mut self.snapshot;
@@ -501,8 +501,8 @@ impl Controlled<'_> {
             self.store.store_crash(start, *clock, None).await;
         }
 
-        order.order.pause(*clock, length);
-        order.paused_by = Some(self.store.owner.as_str().to_owned());
+        stored.order.pause(*clock, length);
+        stored.paused_by = Some(self.store.owner.as_str().to_owned());
         self.write(None).await.map(Ok)
     }
 
@@ -517,9 +517,9 @@ impl Controlled<'_> {
             (skipped > now).then_some(skipped)
         };
         let skipped = coming_skip(&self);
-        let ended_pause = self.snapshot.order.order.paused_until(now);
+        let ended_pause = self.timeline().order().paused_until(now);
 
-        (self.snapshot.order.order).resume(now, skipped.map(|time| time.as_secs()));
+        (self.snapshot.stored.order).resume(now, skipped.map(|time| time.as_secs()));
         let ended_skip = if coming_skip(&self).is_none() {
             skipped
         } else {
@@ -534,7 +534,7 @@ impl Controlled<'_> {
 
     /// Stores the order, which is about the `scheduled` time, and returns what follows from it.
     async fn write(&self, scheduled: Option<u64>) -> Result<Ordered, Error> {
-        let (order, now) = (self.snapshot.order.order, self.snapshot.clock);
+        let (order, now) = (self.snapshot.stored.order, self.snapshot.clock);
         let timeline = self.timeline();
 
         // A call counts for a time until the next one has come. For a job that the nodes have lost, the order must
@@ -547,7 +547,7 @@ impl Controlled<'_> {
         let gap = self.periodic.period().or(until_next).unwrap_or(LONGEST);
         (self
             .store
-            .write_order(self.snapshot.order.clone(), now, gap))
+            .write_order(self.snapshot.stored.clone(), now, gap))
         .await?;
 
         self.local.change(|local| {
@@ -555,7 +555,7 @@ impl Controlled<'_> {
         });
         self.keep_listed(order.end() + gap.as_secs()).await;
 
-        let paused_until = order.paused_until(now);
+        let paused_until = timeline.order().paused_until(now);
         let next = match timeline.next_run() {
             Some(next) => Some(Duration::from_secs(next)),
             None if self.is_known() => {
@@ -583,7 +583,7 @@ impl Controlled<'_> {
             return;
         };
         let after = baseline.scheduled;
-        if self.snapshot.order.order.end() <= after.until {
+        if self.snapshot.stored.order.end() <= after.until {
             return;
         }
 

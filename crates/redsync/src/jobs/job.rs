@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::store::snapshot::Snapshot;
 use crate::node::Holder;
-use crate::protocol::{Entry, History, LocalRecord, LockName, Summary, Timeline};
+use crate::protocol::{Entry, Evidence, History, LocalRecord, LockName, Summary, Timeline};
 
 /// What the nodes know about a job with a schedule: the result of
 /// [`Redsync::job`](crate::Redsync::job).
@@ -74,7 +74,7 @@ impl Job {
             last_success: JobAttempt::last_success(history),
             last_failure: JobAttempt::last_failure(history),
             paused_until,
-            paused_by: paused_until.and(snapshot.order.paused_by.clone()),
+            paused_by: paused_until.and(snapshot.stored.paused_by.clone()),
             summary,
         })
     }
@@ -132,8 +132,8 @@ impl JobAttempt {
 
     fn last_success(history: &History) -> Option<Self> {
         Some(match history.last_success()? {
-            (success, true) => Self::new(success, JobOutcome::Succeeded, None),
-            (record, false) => Self::new(record, JobOutcome::Unknown, None),
+            (success, Evidence::Certain) => Self::new(success, JobOutcome::Succeeded, None),
+            (record, Evidence::OnlyRecord) => Self::new(record, JobOutcome::Unknown, None),
         })
     }
 

@@ -1,7 +1,7 @@
 //! Implements jobs that run once at each time of a schedule, or in each period, across all machines (protocol §12).
 //!
-//! A job runs under the exclusive lock of its name, and leaves a run record on the nodes. What is due is decided in
-//! one place, the [`Timeline`](crate::protocol::Timeline) of `redsync-proto`. The code here fetches its facts, and
+//! A job runs under the exclusive lock of its name, and leaves a run record on the nodes. The status of each
+//! scheduled time comes from one place, the [`Timeline`](crate::protocol::Timeline) of `redsync-proto`. The code here fetches its facts, and
 //! acts on its answers.
 //!
 //! * `once`: the public type of a job, with its options.

@@ -19,6 +19,7 @@ use super::once::Cadence;
 use super::run::attempt::loss_reason;
 use super::run::call::Call;
 use super::schedule::Schedule;
+use super::store::snapshot::Snapshot;
 use super::{Once, SkipReason, Turn};
 use crate::clock::{Clock, SystemClock, timeout_at};
 use crate::engine::Engine;
@@ -26,7 +27,9 @@ use crate::error::{Error, ErrorKind, Lost};
 use crate::events::{self, JobLabels};
 use crate::lock::pinned_work::pinned;
 use crate::primitives::stop::Stop;
-use crate::protocol::{InvalidOption, Registration, Run, ScheduledTime, Status, token_id};
+use crate::protocol::{
+    InvalidOption, Obstacle, Registration, Run, ScheduledTime, Status, Timeline, token_id,
+};
 use crate::redsync::Redsync;
 
 /// # Running the job at each scheduled time
@@ -160,8 +163,8 @@ struct Round {
     time: ScheduledTime,
     /// The status that the loop has last seen.
     seen: Option<Status>,
-    /// Set once the loop is done with the time, to the number of the last retry. Only a later one reopens it.
-    closed_at: Option<u64>,
+    /// `Some` once the loop has tried the time or seen it succeed, with the number of the last retry before that.
+    handled_retry: Option<u64>,
     /// True until the first read, if the time had come before the loop started.
     is_start: bool,
 }
@@ -171,9 +174,18 @@ impl Round {
         Self {
             time,
             seen: None,
-            closed_at: None,
+            handled_retry: None,
             is_start,
         }
+    }
+
+    /// Makes the loop leave the time alone, until an operator orders a retry with a higher number than `retry`.
+    fn close(&mut self, retry: u64) {
+        self.handled_retry = self.handled_retry.max(Some(retry));
+    }
+
+    fn is_closed_for(&self, retry: u64) -> bool {
+        self.handled_retry.is_some_and(|handled| retry <= handled)
     }
 }
 
@@ -279,11 +291,46 @@ impl RepeatLoop {
             self.set_gauge(self.due.unwrap_or(time.time));
             return Ok(round.is_start);
         }
-        let mut timeline = call.timeline(&snapshot);
+        let timeline = self.register_if_needed(&call, *round, &mut snapshot).await;
         (self.job.local).change(|local| local.order = timeline.local_record(time).order);
 
-        // A loop that starts with a new schedule lists it at once. Later, it must not fight a newer deployment.
+        // While the job is behind, the gauge does not advance. The nodes may have lost for how long it has been so.
+        let listed = timeline.summary().map_or(time.until, |summary| summary.due);
+        match self.due {
+            Some(known) if listed <= time.time => self.set_gauge(listed.min(known)),
+            _ => self.set_gauge(listed),
+        }
+
+        let (status, order) = (timeline.status(time), timeline.order());
+        let retry = if order.retries(time) {
+            order.retried()
+        } else {
+            0
+        };
+        let must_call = timeline.is_open(time) && !round.is_closed_for(retry);
+        let has_run = match status {
+            Status::Succeeded | Status::Recorded => true,
+            Status::Failed => timeline.obstacle(time) == Some(Obstacle::Record),
+            _ => false,
+        };
+        if must_call || has_run {
+            // Also for a retry that this run has used up, which would count again if the record were lost.
+            round.close(snapshot.stored.order.retried());
+        }
+        (round.seen, round.is_start) = (Some(status), false);
+        Ok(must_call)
+    }
+
+    /// Lists the job, if the nodes lack it or know less than this loop. Returns its timeline after that.
+    async fn register_if_needed(
+        &self,
+        call: &Call,
+        round: Round,
+        snapshot: &mut Snapshot,
+    ) -> Timeline {
+        let (time, timeline) = (round.time, call.timeline(snapshot));
         let history = timeline.history();
+        // A loop that starts with a new schedule lists it at once. Later, it must not fight a newer deployment.
         let is_listed = if round.is_start {
             let has_schedule = history
                 .baseline()
@@ -292,40 +339,18 @@ impl RepeatLoop {
         } else {
             history.registration.is_some() || history.last_attempt().is_some()
         };
+
         let due = self.due.unwrap_or(time.time);
         let registration = match timeline.lost_runs(time, self.job.at_most_once, round.seen, due) {
-            None if !is_listed => Some(Registration {
+            Some(registration) => registration,
+            None if is_listed => return timeline,
+            None => Registration {
                 after: time,
                 lost: None,
-            }),
-            lost_runs => lost_runs,
+            },
         };
-        if let Some(registration) = registration {
-            call.register(registration, &mut snapshot).await;
-            timeline = call.timeline(&snapshot);
-        }
-
-        // The nodes may have lost for how long the job has been failing.
-        let listed = timeline.summary().map_or(time.until, |summary| summary.due);
-        self.set_gauge(if listed <= time.time {
-            listed.min(due)
-        } else {
-            listed
-        });
-
-        let status = timeline.status(time);
-        let order = timeline.order();
-        let retried = if order.retries(time) {
-            order.retried()
-        } else {
-            0
-        };
-        let must_call = timeline.is_open(time) && round.closed_at.is_none_or(|it| retried > it);
-        if must_call || matches!(status, Status::Succeeded | Status::Recorded) {
-            round.closed_at = round.closed_at.max(Some(retried));
-        }
-        (round.seen, round.is_start) = (Some(status), false);
-        Ok(must_call)
+        call.register(registration, snapshot).await;
+        call.timeline(snapshot)
     }
 
     fn set_gauge(&mut self, due: u64) {
@@ -371,7 +396,7 @@ impl RepeatLoop {
                 ..
             } = error
             {
-                round.closed_at.get_or_insert(0);
+                round.close(0);
                 return Ok(None);
             }
             if self.job.wall_clock() + backoff >= Duration::from_secs(round.time.until) {
@@ -409,18 +434,18 @@ impl RepeatLoop {
 
         match step {
             Ok(turn) => {
-                round.closed_at = round.closed_at.max(Some(turn.attempt.retried()));
+                round.close(turn.attempt.retried());
                 return Ok(Some(turn));
             }
             // A record proves a success, unless it precedes the work.
             Err(SkipReason::Ran(_)) if !self.job.at_most_once => {
-                round.closed_at.get_or_insert(0);
+                round.close(0);
                 round.seen = Some(Status::Succeeded);
                 self.set_gauge(round.time.until);
             }
             Err(reason) => {
                 if let SkipReason::InDoubt = reason {
-                    round.closed_at.get_or_insert(0);
+                    round.close(0);
                 }
                 // Only for the gauge. If the time is due again already, the next read finds that.
                 let mut copy = *round;

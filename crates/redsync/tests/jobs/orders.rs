@@ -336,3 +336,29 @@ async fn an_idle_loop_reads_its_job_once_a_minute() {
         .await
         .unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_that_has_seen_a_payment_does_not_repeat_it_when_its_record_is_lost() {
+    for is_retried in [false, true] {
+        let (calendar, nodes, client) = world(1);
+        let job = nightly(&client).at_most_once();
+        assert!(call(&job, false).await);
+        if is_retried {
+            client.retry_job("job").await.unwrap().unwrap();
+            assert!(call(&job, true).await);
+        }
+
+        let losing = async {
+            calendar.at(100.0).await;
+            remove(&nodes[0], &["job:done:at:0", "job:done:at:1"]).await;
+            calendar.at(300.0).await;
+        };
+        let mut runs = 0;
+        let work = |_| {
+            runs += 1;
+            async { Ok::<_, &str>(()) }
+        };
+        job.repeat(losing, work).await.unwrap();
+        assert_eq!(runs, 0, "{is_retried}");
+    }
+}

@@ -169,10 +169,10 @@ fn a_retry_makes_the_current_time_due_and_late_whatever_was_ordered_before() {
         |order| order.skip(at(9, 12), night(10)),
         |order| order.skip(at(10, 3), night(11)),
     ];
-    for (earlier, time) in earlier.into_iter().zip([None, Some(night(10).time), None]) {
+    for earlier in earlier {
         let job = Job::succeeded_on(9).ordered(earlier);
         assert_eq!(job.tonight(), (Status::Skipped, false, false));
-        let job = job.ordered(|order| order.retry(at(10, 11), time));
+        let job = job.ordered(|order| order.retry(at(10, 11), Some(night(10).time)));
         assert_eq!(job.tonight(), (Status::Due, true, true));
     }
 }
@@ -257,4 +257,29 @@ fn a_registration_has_this_format_in_all_versions() {
         let stored = entry(night(1), &format!("{words}tz=UTC | text")).unwrap();
         assert_eq!(Registration::in_entry(&stored), registration);
     }
+}
+
+#[test]
+fn a_retry_that_names_no_time_overrules_only_a_pause_that_the_nodes_have_lost() {
+    let pause = |order: &mut Order| order.pause(at(9, 12), at(7, 0));
+    let retry = |order: &mut Order| order.retry(at(10, 11), None);
+    let stored = Job::succeeded_on(9).ordered(pause).ordered(retry);
+    assert_eq!(stored.timeline().obstacle(night(10)), Some(Obstacle::Order));
+
+    let mut lost = Job::default().ordered(retry);
+    pause(&mut lost.local.order);
+    assert!(lost.timeline().is_open(night(10)));
+}
+
+#[test]
+fn a_registration_that_an_order_has_prolonged_shows_no_missed_payment() {
+    let mut job = Job::default();
+    job.history.registration = entry(night(9), "| text");
+    assert_eq!(job.timeline().lost_runs(night(10), true, None, 0), None);
+
+    let job = job.ordered(|order| order.resume(at(9, 12), None));
+    assert_eq!(
+        job.registered(true).tonight(),
+        (Status::Unknown, false, true)
+    );
 }

@@ -135,7 +135,8 @@ impl Attempt {
         };
 
         // The start alone would look like a crash.
-        if let (Some(log), None) = (self.log.clone(), tries.earlier) {
+        let has_logged_start = tries.earlier.is_none();
+        if has_logged_start && let Some(log) = self.log.clone() {
             let logging = async move { log.failed(None, "its run could not be recorded").await };
             engine.tasks.run_cold(logging);
         }
@@ -344,9 +345,11 @@ impl EarlyRecord {
         store.write_order(stored, now, gap).await
     }
 
-    /// SAFETY RULE (protocol §12): without the lock, remove only what a majority has stored in time. The next
-    /// holder has then seen it, and skipped the job. A later write may stand for that holder's own run, because a
-    /// holder that restores its record accepts one that it finds.
+    /// SAFETY RULE (protocol §12): without the lock, remove only what a majority has stored while it was held. The
+    /// next holder has then seen the record, and skipped the job.
+    ///
+    /// Otherwise this could happen: our write is delayed, and B runs the job. The node loses its data, and our write
+    /// arrives. B wants to restore its record, finds ours, and is content. Our removal then lets C repeat the job.
     fn may_remove(&self) -> bool {
         let stored_in_time = self.writes.lock().stored_in_time;
         stored_in_time >= self.attempt.call.engine().quorum.majority() || self.lock.is_valid()

@@ -1,10 +1,13 @@
 //! Leads one call of a job from its arrival to its turn (protocol §12). The steps are:
 //!
 //! 1. [Read](Call::read_on_arrival) the run records, and leave if the job is not due.
-//! 2. [Wait for the replicas](JobCall::wait_for_replicas), if the job runs at most once.
+//! 2. [Wait for the replicas](Call::wait_for_replicas), if the job runs at most once.
 //! 3. [Lock](JobCall::lock) the job.
 //! 4. [Read again](JobCall::read_again), because another caller may have run the job meanwhile.
 //! 5. [Record](JobCall::start) the start, and the run itself if the job runs at most once.
+//!
+//! A job is *in doubt* if the nodes may have lost its record. Step 1 then fails, unless a holder of the lock may still
+//! write that record, or the doubt ends soon. In those cases the call goes on, and step 4 waits for the answer.
 //!
 //! The caller then has a [`Turn`], under which it works and reports the outcome. The other files here are:
 //!
@@ -77,31 +80,26 @@ impl Once {
         lock: impl FnOnce(Duration) -> L,
     ) -> Result<Begun<E>, Error> {
         let call = Call::new(self)?;
-        let (time, next_in) = match call.run {
-            Run::Scheduled(time) => (Some(time.time), time.until),
-            Run::Periodic(period) => (None, period.length().as_secs()),
+        let (time, period) = match call.run {
+            Run::Scheduled(time) => (Some(time), Duration::ZERO),
+            Run::Periodic(period) => (None, period.length()),
         };
-        let call = match call.arrive().await? {
-            Ok(call) => call,
-            Err(reason) => return Ok(Begun::Skipped(reason, time)),
+        let skipped = |reason| Begun::Skipped(reason, time.map(|time| time.time));
+        let arrived = match call.arrive().await? {
+            Ok(arrived) => arrived,
+            Err(reason) => return Ok(skipped(reason)),
         };
 
-        let next_in = match time {
-            Some(_) => call.call.time_until(next_in),
-            None => Duration::from_secs(next_in),
-        };
+        let next_in = time.map_or(period, |time| arrived.call.time_until(time.until));
         let step = match lock(next_in).await {
-            Locked::Held(guard) => call.begin(guard, TryLimit::NoDeadline).await?,
+            Locked::Held(guard) => arrived.begin(guard, TryLimit::NoDeadline).await?,
             Locked::Failed(error) => return Ok(Begun::NotLocked(error)),
-            Locked::GaveUp(error) => match call.skip_reason().await {
+            Locked::GaveUp(error) => match arrived.skip_reason().await {
                 Ok(Some(reason)) => Err(reason),
                 _ => return Ok(Begun::NotLocked(error)),
             },
         };
-        Ok(step.map_or_else(
-            |reason| Begun::Skipped(reason, time),
-            |turn| Begun::Turn(Box::new(turn)),
-        ))
+        Ok(step.map_or_else(skipped, |turn| Begun::Turn(Box::new(turn))))
     }
 
     /// Returns why a call would skip the job, without changing anything.
@@ -182,8 +180,7 @@ impl JobCall {
     }
 
     async fn skip_reason(&self) -> Result<Option<SkipReason>, Error> {
-        let finding = self.call.renewed()?.query_once(Some(self.arrival)).await;
-        Ok(finding.map_err(|undecided| undecided.error)?.skip.clone())
+        self.call.skip_reason(self.arrival).await
     }
 
     /// Returns a copy, for a query on another thread. The type is not `Clone`, because a call may
@@ -207,22 +204,24 @@ impl Call {
             has_waited_out_doubt: false,
         };
         let finding = Box::pin(self.read_on_arrival(&mut arrival)).await?;
-        let mut call = JobCall {
+        let (mut time, mut probe) = (None, None);
+        if let Some(finding) = finding {
+            self.record_call(&finding).await;
+            if let Some(reason) = self.act_on(&finding).await {
+                return Ok(Err(reason));
+            }
+            (time, arrival.is_called) = (Some(finding.time), Some(finding.is_called));
+            match Box::pin(self.wait_for_replicas(&finding, arrival)).await? {
+                Ok(probed) => probe = probed,
+                Err(reason) => return Ok(Err(reason)),
+            }
+        }
+        Ok(Ok(JobCall {
             call: self,
             arrival,
-            time: None,
-            probe: None,
-        };
-        let Some(finding) = finding else {
-            return Ok(Ok(call));
-        };
-
-        call.call.record_call(&finding).await;
-        if let Some(reason) = call.call.act_on(&finding).await {
-            return Ok(Err(reason));
-        }
-        (call.time, call.arrival.is_called) = (Some(finding.time), Some(finding.is_called));
-        Box::pin(call.wait_for_replicas(&finding)).await
+            time,
+            probe,
+        }))
     }
 
     /// Returns `None` if the nodes cannot decide yet, but may when the caller has the lock.
@@ -245,7 +244,8 @@ impl Call {
             ..
         }) = result
         {
-            if let Some(end) = self.end_of_doubt(wait) {
+            if let Some(end) = wait.and_then(|wait| self.end_of_doubt(wait)) {
+                // The call counts as arriving then, so it finds the job due even if a record was lost.
                 (arrival.at, arrival.has_waited_out_doubt) = (end, true);
             } else if self.within_limit(self.is_idle()).await == Some(true) {
                 // No holder is about to record a run, but one may have done so since the first query.
@@ -353,33 +353,33 @@ impl Call {
 }
 
 /// # Step 2: wait for the replicas
-impl JobCall {
-    async fn wait_for_replicas(mut self, finding: &Finding) -> Step<Self> {
-        let call = &self.call;
+impl Call {
+    async fn wait_for_replicas(&self, finding: &Finding, arrival: Arrival) -> Step<Option<Probe>> {
         // A job that may be waiting for its day needs no replicas yet.
-        if !call.job.at_most_once || call.is_off_day {
-            return Ok(Ok(self));
+        if !self.job.at_most_once || self.is_off_day {
+            return Ok(Ok(None));
         }
 
         let probed = tokio::select! {
             biased;
-            probed = call.probe(finding, call.end_for_replicas(self.arrival.at)) => probed,
+            probed = self.probe(finding, self.end_for_replicas(arrival.at)) => probed,
             // A standby probes when its turn has come.
-            false = call.is_idle() => Ok(None),
+            false = self.is_idle() => Ok(None),
         };
         match probed {
-            Ok(probe) => self.probe = probe,
-            Err(error) => return self.skip_or(error).await,
+            Ok(probe) => Ok(Ok(probe)),
+            // The error counts only if the job is still due.
+            Err(error) => match self.skip_reason(arrival).await {
+                Ok(Some(reason)) => Ok(Err(reason)),
+                _ => Err(error),
+            },
         }
-        Ok(Ok(self))
     }
 
-    /// Fails with `error`, unless the job is no longer due.
-    async fn skip_or<T>(&self, error: Error) -> Step<T> {
-        match self.skip_reason().await {
-            Ok(Some(reason)) => Ok(Err(reason)),
-            _ => Err(error),
-        }
+    /// Reads the records once more, for a call that cannot go on.
+    async fn skip_reason(&self, arrival: Arrival) -> Result<Option<SkipReason>, Error> {
+        let finding = self.renewed()?.query_once(Some(arrival)).await;
+        Ok(finding.map_err(|undecided| undecided.error)?.skip.clone())
     }
 }
 

@@ -50,9 +50,15 @@ pub(super) enum Cause {
     Outage,
     /// The nodes' clocks accept a run of the scheduled time only after this long.
     ClocksBehind(Duration),
-    /// The nodes may have lost the record. The job is due in any case after this long, which for a scheduled time
-    /// is `Duration::MAX`.
-    Doubt(Duration),
+    /// The nodes may have lost the record. With a period, the job is due in any case after this long. The doubt
+    /// about a scheduled time never ends.
+    Doubt(Option<Duration>),
+}
+
+/// What the options make of a job that is in doubt.
+enum InDoubt {
+    Run(Guess),
+    Skip,
 }
 
 /// When a caller arrived. It gets a turn only if the job was due then.
@@ -85,7 +91,7 @@ impl Call {
             match Box::pin(self.ask_nodes(arrival)).await {
                 Ok(finding) => Ok(Ok(finding)),
                 Err(Undecided { error, cause }) => match cause {
-                    Cause::Doubt(Duration::MAX) => Ok(Err(error)),
+                    Cause::Doubt(None) => Ok(Err(error)),
                     _ => Err(error),
                 },
             }
@@ -168,11 +174,11 @@ impl Call {
 
         let order = StoredOrder::merged(answers.iter().map(|(_, it)| it.order.clone()));
         let (skip, guess) = match decision.obstacle {
-            Some(obstacle) => (Some(self.skip_reason(obstacle, &decision, &order)), None),
+            Some(obstacle) => (Some(self.describe(obstacle, &decision, &order)), None),
             None if decision.is_final => (None, young_server(query, &decision, &answers)),
             None => match self.resolve_doubt(&decision, &answers, errors)? {
-                Some(guess) => (None, Some(guess)),
-                None => (Some(SkipReason::InDoubt), None),
+                InDoubt::Run(guess) => (None, Some(guess)),
+                InDoubt::Skip => (Some(SkipReason::InDoubt), None),
             },
         };
 
@@ -193,14 +199,14 @@ impl Call {
         }))
     }
 
-    /// Applies the job's options when no majority has voted that it is due. Returns the guess on which it runs, or
-    /// `None` if it is skipped. `errors` are those of the nodes that have not answered.
+    /// Applies the job's options when no majority has voted that it is due. `errors` are
+    /// those of the nodes that have not answered.
     fn resolve_doubt(
         &self,
         decision: &Decision,
         answers: &[(usize, NodeAnswer)],
         errors: Vec<NodeError>,
-    ) -> Result<Option<Guess>, Undecided> {
+    ) -> Result<InDoubt, Undecided> {
         let quorum = self.engine().quorum;
         let votes: Vec<_> = decision.votes.iter().flatten().copied().collect();
         let is_presumed_due = JobVote::is_presumed_due(&votes, quorum);
@@ -209,10 +215,10 @@ impl Call {
         match (self.run, self.job.runs_if_unknown) {
             _ if wait.is_none() => {}
             // A new period has begun, so the option is not needed.
-            (Run::Periodic(_), _) if is_presumed_due => return Ok(Some(Guess::NewPeriod)),
-            (_, Some(true)) => return Ok(Some(Guess::RunIfUnknown)),
-            (_, Some(false)) => return Ok(None),
-            (_, None) if is_presumed_due => return Ok(Some(Guess::Restarted)),
+            (Run::Periodic(_), _) if is_presumed_due => return Ok(InDoubt::Run(Guess::NewPeriod)),
+            (_, Some(true)) => return Ok(InDoubt::Run(Guess::RunIfUnknown)),
+            (_, Some(false)) => return Ok(InDoubt::Skip),
+            (_, None) if is_presumed_due => return Ok(InDoubt::Run(Guess::Restarted)),
             (_, None) => {}
         }
         Err(self.undecided(decision, answers, errors, wait))
@@ -261,7 +267,8 @@ impl Call {
             doubt,
             missing.checked_sub(1).and_then(|index| behind.get(index)),
         ) {
-            (Some(wait), _) => Cause::Doubt(wait),
+            (Some(Duration::MAX), _) => Cause::Doubt(None),
+            (Some(wait), _) => Cause::Doubt(Some(wait)),
             (None, Some(by)) => Cause::ClocksBehind(*by),
             (None, None) => Cause::Outage,
         };
@@ -277,12 +284,7 @@ impl Call {
     }
 
     /// Describes `obstacle` for the caller.
-    fn skip_reason(
-        &self,
-        obstacle: Obstacle,
-        decision: &Decision,
-        order: &StoredOrder,
-    ) -> SkipReason {
+    fn describe(&self, obstacle: Obstacle, decision: &Decision, order: &StoredOrder) -> SkipReason {
         if let (Obstacle::Record, Some(record)) = (obstacle, &decision.record) {
             return SkipReason::Ran(self.last_run(record, decision));
         }

@@ -12,7 +12,7 @@ use crate::lock::pinned_work::pinned;
 /// The right to do one run of a job, returned by [`Once::begin`](crate::Once::begin).
 ///
 /// It holds the job's lock. If it is dropped without [`finish`](Turn::finish), the job is not done,
-/// and the next caller gets the turn. For a job with a schedule, operators then see a
+/// and the next caller gets the turn, unless the job runs at most once. For a job with a schedule, operators then see a
 /// [crash](crate::inspect::JobOutcome::Crashed), so also finish a turn that runs at most once.
 #[derive(Debug)]
 #[must_use = "a turn that is dropped leaves the job to the next caller; bind it with `let _turn =`, \

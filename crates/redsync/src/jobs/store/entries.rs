@@ -1,6 +1,6 @@
 //! Writes a scheduled job's [entries](Entry): its registered schedule, and the status of each attempt (protocol §12).
 //!
-//! Only operators and the loop read them, so a write that fails changes nothing for a run.
+//! The loss of an entry never repeats a run, so a write that fails is not retried.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -24,12 +24,20 @@ pub(in crate::jobs) struct PeriodicQuery {
     pub(in crate::jobs) period: Period,
     /// How long ago the caller arrived.
     pub(in crate::jobs) waited: Duration,
+    /// How the job's lock treats a server that has restarted.
     pub(in crate::jobs) rule: PauseRule,
     /// True if the job would rather not run than run twice.
     pub(in crate::jobs) avoids_doubt: bool,
 }
 
 impl PeriodicQuery {
+    /// Reads the records, and how far the node can be trusted to have kept them:
+    ///
+    /// | the restart guard | the job is in doubt | it runs with a warning |
+    /// | --- | --- | --- |
+    /// | is on | after a restart or a promotion | |
+    /// | has its default, on a single server | after an empty start, if it `avoids_doubt` | otherwise, after a restart or a promotion |
+    /// | is off | | |
     pub(in crate::jobs) async fn ask(
         self,
         node: &dyn Node,

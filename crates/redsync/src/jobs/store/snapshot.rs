@@ -20,7 +20,7 @@ use crate::sync::join_all;
 #[derive(Clone, Debug)]
 pub(in crate::jobs) struct Snapshot {
     pub(in crate::jobs) history: History,
-    pub(in crate::jobs) order: StoredOrder,
+    pub(in crate::jobs) stored: StoredOrder,
     /// The nodes' clock.
     pub(in crate::jobs) clock: Duration,
     /// Why the history has no entries. A user who may not read them can still run the job.
@@ -48,7 +48,7 @@ impl Snapshot {
         local: LocalRecord,
     ) -> Timeline {
         let history = self.history.clone();
-        Timeline::new(history, self.order.order, local, self.clock, calendar)
+        Timeline::new(history, self.stored.order, local, self.clock, calendar)
     }
 }
 
@@ -97,7 +97,7 @@ impl JobStore {
             on_nodes.max_by_key(|entry| recency(entry)).cloned()
         };
 
-        let order = StoredOrder::merged(orders);
+        let stored = StoredOrder::merged(orders);
         let mut history = History {
             now,
             holder: self.holder(locks.clone()),
@@ -107,10 +107,10 @@ impl JobStore {
             success: latest(EntryKind::Success),
             failure: latest(EntryKind::Failure),
         };
-        history.apply(&order.order);
+        history.apply(&stored.order);
         Ok(Snapshot {
             history,
-            order,
+            stored,
             clock: median(locks.map(clock)),
             entries_error: entries.err(),
         })
@@ -121,8 +121,8 @@ impl JobStore {
     pub(in crate::jobs) async fn confirm_crash(&self, first: &mut Snapshot) -> Result<(), Error> {
         let mut second = self.snapshot().await?.complete()?;
         if second.history.crashed_start().is_some() {
-            // A frequent job may be at the end of yet another attempt. Only the first one has had time to store
-            // its outcome.
+            // A frequent job may be at the end of yet another attempt, whose outcome is on its way. So judge the start
+            // that was seen first against the outcomes that are stored now.
             second.history.start = first.history.start.take();
         }
         *first = second;

@@ -568,15 +568,16 @@ async fn a_sleeping_loop_ends_at_a_shutdown_and_its_plan_shows() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_loop_that_restarts_does_not_hide_a_missed_first_time() {
+async fn a_loop_that_restarts_catches_up_on_a_missed_first_time() {
     let site = Site::new();
     let work = |_| ready(Ok::<(), &str>(()));
     site.hourly().repeat(site.at(0.5), work).await.unwrap();
 
     site.at(1.5).await;
+    assert_eq!(site.summary().await, (JobState::Overdue, 1, 1));
     site.hourly().repeat(site.at(1.6), work).await.unwrap();
 
-    assert_eq!(site.summary().await, (JobState::Overdue, 1, 1));
+    assert_eq!(site.summary().await, (JobState::Ok, 2, 2));
 }
 
 #[tokio::test(start_paused = true)]
