@@ -88,7 +88,19 @@ pub(crate) async fn acquire(
     policy: HoldPolicy,
     report: &Report,
 ) -> Result<Guard, Failure> {
+    Ok(acquire_for_job(client, name, args, policy, report).await?.0)
+}
+
+/// As [`acquire`]. Also returns true if a whole wait ran out before the one that got the guard.
+pub(crate) async fn acquire_for_job(
+    client: &Client,
+    name: &str,
+    args: &AcquireArgs,
+    policy: HoldPolicy,
+    report: &Report,
+) -> Result<(Guard, bool), Failure> {
     let wait = Waiting::begin(client, vec![name], args, policy).await?;
+    let calls = Cell::new(0);
 
     let lock = client.redsync.rw_mutex(name);
     let mutex = if args.shared {
@@ -99,6 +111,7 @@ pub(crate) async fn acquire(
     let mutex = mutex.with(wait.options()?);
 
     let locking = async |limit| {
+        calls.set(calls.get() + 1);
         let mutex = mutex.clone().wait(limit);
         if args.no_fence {
             mutex.lock().await
@@ -106,7 +119,8 @@ pub(crate) async fn acquire(
             mutex.fenced().lock().await.map(Guard::from)
         }
     };
-    wait.complete(locking, report).await
+    let guard = wait.complete(locking, report).await?;
+    Ok((guard, calls.get() > 1 && !args.gives_up_at_once()))
 }
 
 /// Takes all locks called `names`, as [`acquire`] takes one.

@@ -263,3 +263,44 @@ fn an_order_goes_by_the_time_zone_of_the_jobs_callers() {
     let hour = |member: &str| ordered[member].as_u64().unwrap() % 86_400 / 3_600;
     assert_eq!(hour("scheduled") + hour("next"), 11 + 10);
 }
+
+#[test]
+fn a_payment_that_a_signal_has_stopped_keeps_its_record_and_is_listed_as_failed() {
+    let machine = Machine::new();
+    let script = "trap 'exit 0' TERM; echo $$ > began; while sleep 0.05; do :; done";
+    let paying = machine.start([
+        "once",
+        "--at-most-once",
+        "--unknown",
+        "run",
+        "--schedule",
+        RARELY,
+        "job",
+        "-c",
+        script,
+    ]);
+    machine.wait_for_file("began");
+
+    paying.signal(rustix::process::Signal::TERM);
+
+    paying.outcome().exits(0);
+    once(&machine, &["--at-most-once"], "job", "echo paid").stdout_is("");
+    machine.redsync(["jobs"]).stdout_has("stopped by SIGTERM");
+    machine.redsync(["jobs", "--retry", "job"]).exits(0);
+}
+
+#[test]
+fn a_refused_order_names_the_key_that_holds_other_data() {
+    for (key, command) in [("job:done:order", "LPUSH"), ("job:done:order:1", "SET")] {
+        let server = RedisServer::start();
+        let machine = Machine::with_nodes([&server]);
+        once(&machine, &[], "job", "true").exits(0);
+        machine.redsync(["jobs", "--resume", "job"]).exits(0);
+        server.command(&["DEL", key]);
+        server.command(&[command, key, "other"]);
+
+        let refused = machine.redsync(["jobs", "--pause", "job", "--for", "1d"]);
+
+        refused.stderr_has(&format!("\"{key}\" is already used for other data"));
+    }
+}

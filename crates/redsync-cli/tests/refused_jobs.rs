@@ -349,3 +349,38 @@ fn force_with_yes_removes_any_value_that_is_in_the_ledger() {
     force("order").exits(64);
     assert_eq!(server.keys(), ["order"]);
 }
+
+#[test]
+fn a_url_with_a_password_is_refused_as_a_name_and_not_shown() {
+    let machine = Machine::new();
+    let calls = [
+        "run URL true",
+        "run a --and URL true",
+        "lead URL true",
+        "once --every 1h URL true",
+        "lock URL",
+        "hold URL",
+        "leader URL",
+        "ask URL",
+        "status URL",
+        "ls URL",
+        "unlock --force URL",
+        "jobs URL",
+        "jobs --retry URL",
+        "jobs --forget URL",
+    ];
+    for url in [
+        "redis://app:hunter2@127.0.0.1:1",
+        "valkeys://127.0.0.1:1?password=hunter2",
+    ] {
+        for call in calls {
+            let refused = machine.redsync(call.split(' ').map(|word| word.replace("URL", url)));
+            refused.exits(64);
+            refused.stderr_has("--node");
+            refused.stderr_lacks("hunter2");
+        }
+    }
+    for name in ["redis://app@127.0.0.1:1", "https://app:x@127.0.0.1:1"] {
+        machine.redsync(["run", name, "true"]).exits(0);
+    }
+}

@@ -60,6 +60,7 @@ mod go {
 mod jobs {
     mod full_server;
     mod histories;
+    mod job_file;
     mod once;
     mod orders;
     mod schedules;

@@ -13,7 +13,7 @@ use crate::cli::JobsArgs;
 use crate::exit::Exit;
 use crate::report::{Failure, Report};
 use crate::show::time::{moment, now_in_millis};
-use crate::store::last_run::CopyFile;
+use crate::store::job_files::{Cadence, JobFiles};
 use crate::store::nodes::Client;
 
 /// Returns the action that `args` ask for, with the name of its job.
@@ -53,9 +53,13 @@ pub(super) async fn order(
     name: &str,
     report: &Report,
 ) -> Result<Exit, Failure> {
-    let memory = CopyFile::open(client, name, None).map(|it| Arc::new(it) as Arc<dyn JobMemory>);
+    let files = JobFiles::open(client, name, Cadence::Unknown);
+    let memory = files.clone().map(|it| Arc::new(it) as Arc<dyn JobMemory>);
     let ordered = client.redsync.control_job(name, action, memory).await?;
     let ordered = ordered.map_err(|refusal| explain(refusal, client, name))?;
+    if let Some(files) = files {
+        files.finish(report);
+    }
 
     if ordered.next.is_none() {
         let message = format!(

@@ -22,8 +22,9 @@ pub(crate) const FILES: Table = &[
          call that has lost its REDSYNC_NODES or REDSYNC_PREFIX. Delete it to forget a trial.",
     ),
     (
-        "$XDG_STATE_HOME/redsync/last-runs",
-        "Hashes of jobs, with the last run and any pause of each. `once` uses them if the nodes have lost their data.",
+        "$XDG_STATE_HOME/redsync/jobs/",
+        "The local record of each job: its last run, and any pause or skip. `once` uses it if the nodes have lost their \
+         data, and removes the files that can no longer count. It also reads the file last-runs of earlier versions.",
     ),
     (
         "$XDG_STATE_HOME/redsync/risks/",

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use redsync::Lease;
 use redsync::inspect::next_times;
+use redsync::node::redacted;
 use redsync::redis::Finding;
 use redsync_proto::words::{bare, is_blank, quoted};
 
@@ -16,6 +17,16 @@ use crate::show::time::now_in_millis;
 use crate::text::names;
 
 pub(super) fn find(command: &Command) -> Vec<Finding> {
+    if let Some(url) = all_names(command)
+        .into_iter()
+        .find(|name| has_password(name))
+    {
+        // Any other message would show the password.
+        let cause = format!("the name {} is a URL with a password", redacted(url.trim()));
+        let fix = "pass the server with --node, and choose another name";
+        return vec![refusal("url_as_name", cause).with_fix(fix)];
+    }
+
     let mut mistakes = Vec::new();
     if command.acquire().is_some() {
         let names = command.names().into_iter();
@@ -40,6 +51,42 @@ pub(super) fn find(command: &Command) -> Vec<Finding> {
         _ => {}
     }
     mistakes
+}
+
+/// Returns the names and patterns of locks and of jobs.
+fn all_names(command: &Command) -> Vec<&str> {
+    let Command::Jobs(jobs) = command else {
+        return command.names();
+    };
+    let named = [
+        &jobs.retry,
+        &jobs.skip,
+        &jobs.pause,
+        &jobs.resume,
+        &jobs.forget,
+    ];
+    named
+        .into_iter()
+        .flatten()
+        .chain(&jobs.patterns)
+        .map(String::as_str)
+        .collect()
+}
+
+/// Returns true for the URL of a server that has a password, before its host or as a parameter.
+fn has_password(name: &str) -> bool {
+    let name = name.trim().to_lowercase();
+    let Some((scheme, rest)) = name.split_once("://") else {
+        return false;
+    };
+    let is_server = ["redis", "rediss", "valkey", "valkeys", "unix"]
+        .contains(&scheme.split(['+', '-']).next().unwrap_or_default());
+    let credentials = rest
+        .rsplit_once('@')
+        .and_then(|(credentials, _)| credentials.split_once(':'));
+    is_server
+        && (credentials.is_some_and(|(_, password)| !password.is_empty())
+            || ["pass=", "password="].iter().any(|key| rest.contains(key)))
 }
 
 fn escaping_job(run: &RunArgs) -> Option<Finding> {

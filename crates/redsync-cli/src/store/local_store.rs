@@ -97,7 +97,7 @@ impl LocalStore {
     }
 
     /// As [`user_directory`](Self::user_directory), also for a service that gets no HOME.
-    pub(crate) fn directory_for_copies() -> Option<PathBuf> {
+    pub(crate) fn directory_for_jobs() -> Option<PathBuf> {
         if absolute("XDG_STATE_HOME")
             .or_else(|| absolute("HOME"))
             .is_some()

@@ -1,8 +1,9 @@
 //! Decides where the locks are kept: on the nodes that the user names, or in a file on this
 //! machine. `nodes` makes the choice.
 
+mod former_records;
 pub(crate) mod inherited;
-pub(crate) mod last_run;
+pub(crate) mod job_files;
 pub(crate) mod local_store;
 pub(crate) mod node_list;
 pub(crate) mod nodes;

@@ -8,11 +8,13 @@
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
 
 use const_fnv1a_hash::fnv1a_hash_str_32 as hash;
 
 use crate::report::Report;
 use crate::store::local_store::LocalStore;
+use crate::store::table::Table;
 
 /// Reports all present risks of one `kind` that `subject` has. There may be none.
 pub(crate) fn report(kind: &str, subject: &str, risks: &[String], report: &Report) {
@@ -41,6 +43,27 @@ pub(crate) fn report_known(
 pub(crate) fn is_new(kind: &str, subject: &str, risk: &str, report: &Report) -> bool {
     let reported = record(kind, subject, &[risk.to_owned()], true, report);
     is_unreported(reported.as_deref(), risk)
+}
+
+/// As [`is_new`], for the reason why `job` is skipped. A flush gives every job such a reason, so they share one table
+/// of a fixed size. If that is crowded, a message is printed again.
+pub(crate) fn is_new_skip(job: &str, reason: &str, report: &Report) -> bool {
+    if !report.quiet {
+        return true;
+    }
+    let open = |directory: PathBuf| {
+        _ = DirBuilder::new()
+            .mode(0o700)
+            .create(directory.join("risks"));
+        Table::open(directory.join("risks/skips"))
+    };
+    let Some(table) = LocalStore::user_directory().and_then(open) else {
+        return true;
+    };
+    let reason = hash(reason).to_le_bytes();
+    let is_new = table.get(job) != Some(reason);
+    table.set(job, reason);
+    is_new
 }
 
 /// Returns true unless the previous record, if there is one, lists `risk`.

@@ -46,11 +46,6 @@ impl<const N: usize> Table<N> {
         }
     }
 
-    /// Returns true if this process may write each entry.
-    pub(super) fn has_room() -> bool {
-        Self::may_write_at((ENTRIES + PROBES) * (TAG_BYTES + N) as u64)
-    }
-
     /// A write beyond `ulimit -f` would kill this process.
     fn may_write_at(offset: u64) -> bool {
         let limit = getrlimit(Resource::Fsize).current;

@@ -2,7 +2,7 @@
 //!
 //! First it looks for an [`Obstacle`]: for a scheduled time in the job's [`Timeline`], and for a period by the same
 //! rules. If there is none, each node votes on whether it has been up for long enough to know every run that would
-//! count. The job is due if a majority has.
+//! count, and has dropped no record since. The job is due if a majority has.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -27,6 +27,8 @@ pub struct JobQuery {
     /// With a period, [`Reading::is_called`] at the arrival, if that is known. By now, the nodes have also recorded
     /// this call.
     pub was_called: Option<bool>,
+    /// True if the caller has waited while another client held the job's lock.
+    pub has_waited_for_lock: bool,
 }
 
 /// The run that a call is for.
@@ -51,6 +53,19 @@ pub struct Reading {
     pub is_called: bool,
     /// The job's order.
     pub order: Order,
+    /// What the node may have dropped. Filled in only if the query [needs](JobQuery::needs_losses) that.
+    pub losses: Losses,
+}
+
+/// What a server's statistics say about keys that it has dropped since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Losses {
+    /// True if any of its databases has been flushed.
+    pub was_flushed: bool,
+    /// True if it has evicted keys under a policy that can evict its ledger too.
+    pub has_evicted: bool,
+    /// True if it is a member of a cluster, where each name has a ledger of its own.
+    pub is_sharded: bool,
 }
 
 /// A run record on one node.
@@ -62,6 +77,8 @@ pub struct RunRecord {
     pub holder: Holder,
     /// The run that it records.
     pub run: RecordedRun,
+    /// True if the node's ledger has it too, which no `volatile-*` policy evicts.
+    pub is_in_ledger: bool,
 }
 
 /// What a [`RunRecord`] says.
@@ -107,7 +124,7 @@ impl JobQuery {
         let clock = median(readings.iter().map(|reading| reading.clock));
         let orders = readings.iter().map(|reading| reading.order);
         let stored = orders.fold(Order::default(), Order::merge);
-        let votes: Vec<_> = readings.iter().map(|it| self.vote(it, &stored)).collect();
+        let votes = readings.iter().map(|it| self.vote(it, &stored)).collect();
 
         let mut decision = Decision {
             obstacle: None,
@@ -132,6 +149,26 @@ impl JobQuery {
             decision.obstacle = None;
         }
         decision
+    }
+
+    /// Returns true if the node of `reading` must be asked for its [`Losses`], because it may have dropped the record
+    /// of a payment that another caller has made.
+    ///
+    /// That takes a caller which is late, or has waited for another. The record's name would now be free, because
+    /// a writer releases the older record before it stores its own.
+    pub fn needs_losses(&self, reading: &Reading) -> bool {
+        let Run::Scheduled(time) = self.run else {
+            return false;
+        };
+        let is_late = reading.clock > Duration::from_secs(time.time) + ScheduledTime::TOLERANCE;
+        let is_on_record = |record: &RunRecord| match record.run {
+            RecordedRun::Scheduled(last) => last.covers(time),
+            RecordedRun::Periodic { .. } => false,
+        };
+        self.at_most_once
+            && (is_late || self.has_waited_for_lock)
+            && reading.records.len() < 2
+            && !reading.records.iter().any(is_on_record)
     }
 
     /// Returns one node's vote. For a scheduled time, that says only whether the node may have lost a record.
@@ -167,7 +204,8 @@ impl JobQuery {
         Some(period.vote(known, self.waited, self.at_most_once))
     }
 
-    /// Fills in the obstacle, the last record, the local record and the timeline for a scheduled `time`.
+    /// Fills in the obstacle, the last record, the local record and the timeline for a scheduled `time`, and corrects
+    /// the votes.
     fn check_time(&self, time: ScheduledTime, readings: &[Reading], decision: &mut Decision) {
         let records = || readings.iter().flat_map(|reading| &reading.records);
         let history = History {
@@ -182,6 +220,18 @@ impl JobQuery {
         decision.record = records().find(|it| Some(it.id()) == last).cloned();
         decision.obstacle = timeline.obstacle(time);
         decision.local = timeline.local_record(time);
+
+        // SAFETY RULE (protocol §12): a node that may have dropped the record is in doubt, like one that has restarted.
+        // A retry says that an operator has looked.
+        if !timeline.order().retries(time) {
+            for (vote, reading) in decision.votes.iter_mut().zip(readings) {
+                if vote.is_some() && reading.may_have_dropped_record() {
+                    *vote = Some(JobVote::Unknown {
+                        wait: Duration::MAX,
+                    });
+                }
+            }
+        }
         decision.timeline = Some(timeline);
     }
 
@@ -215,6 +265,18 @@ impl JobQuery {
 }
 
 impl Reading {
+    /// A flush leaves no record at all. An eviction may take a single key, but a ledger that has an earlier record
+    /// would have a later one too.
+    fn may_have_dropped_record(&self) -> bool {
+        let Losses {
+            was_flushed,
+            has_evicted,
+            is_sharded,
+        } = self.losses;
+        let has_ledger = !is_sharded && self.records.iter().any(|record| record.is_in_ledger);
+        was_flushed && self.records.is_empty() || has_evicted && !has_ledger
+    }
+
     /// Returns the latest of the node's records that `order` leaves valid.
     pub fn last_record(&self, order: &Order) -> Option<&RunRecord> {
         let valid = self.records.iter().filter(|it| !order.voids(it.id()));
@@ -242,4 +304,128 @@ pub fn median(clocks: impl Iterator<Item = Duration>) -> Duration {
     let mut clocks: Vec<_> = clocks.collect();
     clocks.sort_unstable();
     clocks.get(clocks.len() / 2).copied().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{OwnerLabel, Payload, TimeLeft, Token};
+
+    const DAY: u64 = 86_400;
+    const FLUSHED: Losses = Losses {
+        was_flushed: true,
+        has_evicted: false,
+        is_sharded: false,
+    };
+    const EVICTED: Losses = Losses {
+        was_flushed: false,
+        has_evicted: true,
+        is_sharded: false,
+    };
+    const SHARD: Losses = Losses {
+        is_sharded: true,
+        ..EVICTED
+    };
+
+    const fn night(day: u64) -> ScheduledTime {
+        ScheduledTime {
+            time: day * DAY,
+            until: (day + 1) * DAY,
+            schedule: 7,
+            offsets: None,
+        }
+    }
+
+    fn record(day: u64, is_in_ledger: bool) -> RunRecord {
+        let token = Token::new(
+            [day as u8; Token::RANDOM_BYTES],
+            &OwnerLabel::new("a").unwrap(),
+        );
+        let token = token.with_payload(&Payload::new(night(day).payload()).unwrap());
+        RunRecord {
+            name: LockName::new("job").unwrap(),
+            holder: Holder::new(token.as_str(), TimeLeft::Unknown),
+            run: RecordedRun::Scheduled(night(day)),
+            is_in_ledger,
+        }
+    }
+
+    /// Returns true if a payment for night 10 runs, whose call comes `late` seconds after its time.
+    fn pays(
+        late: u64,
+        has_waited_for_lock: bool,
+        order: Order,
+        nodes: &[(Losses, &[RunRecord])],
+    ) -> bool {
+        let query = JobQuery {
+            run: Run::Scheduled(night(10)),
+            calendar: None,
+            at_most_once: true,
+            quorum: Quorum::of(nodes.len()).unwrap(),
+            waited: Duration::ZERO,
+            was_called: None,
+            has_waited_for_lock,
+        };
+        let read = |(losses, records): &(Losses, &[RunRecord])| {
+            let mut reading = Reading {
+                clock: Duration::from_secs(night(10).time + late),
+                uptime: Uptime::Unbroken,
+                records: records.to_vec(),
+                is_called: false,
+                order,
+                losses: Losses::default(),
+            };
+            if query.needs_losses(&reading) {
+                reading.losses = *losses;
+            }
+            reading
+        };
+        let decision = query.decide(
+            &nodes.iter().map(read).collect::<Vec<_>>(),
+            LocalRecord::default(),
+        );
+        decision.is_final && decision.obstacle.is_none()
+    }
+
+    #[test]
+    fn only_a_caller_that_is_late_or_has_waited_doubts_a_flushed_node_until_a_retry() {
+        let (none, flushed) = (Order::default(), [(FLUSHED, &[][..])]);
+        assert!(pays(300, false, none, &flushed));
+        assert!(!pays(301, false, none, &flushed) && !pays(0, true, none, &flushed));
+
+        let mut retry = none;
+        retry.retry(
+            Duration::from_secs(night(10).time + 400),
+            Some(night(10).time),
+        );
+        assert!(pays(500, true, retry, &flushed));
+    }
+
+    #[test]
+    fn earlier_records_show_what_a_node_cannot_have_dropped() {
+        for (losses, records, expected) in [
+            (Losses::default(), &[][..], true),
+            (FLUSHED, &[record(9, false)], true),
+            (EVICTED, &[], false),
+            (EVICTED, &[record(9, false)], false),
+            (EVICTED, &[record(9, true)], true),
+            (SHARD, &[record(9, true)], false),
+            (SHARD, &[record(8, false), record(9, false)], true),
+        ] {
+            let pays = pays(900, false, Order::default(), &[(losses, records)]);
+            assert_eq!(pays, expected, "{losses:?} {records:?}");
+        }
+    }
+
+    #[test]
+    fn a_majority_that_has_dropped_nothing_outvotes_the_rest() {
+        let (sound, flushed) = ((Losses::default(), &[][..]), (FLUSHED, &[][..]));
+        assert!(pays(900, false, Order::default(), &[sound, flushed, sound]));
+        assert!(!pays(
+            900,
+            false,
+            Order::default(),
+            &[sound, flushed, flushed]
+        ));
+    }
 }

@@ -93,10 +93,19 @@ impl Timeline {
     pub fn new(
         mut history: History,
         stored: Order,
-        local: LocalRecord,
+        mut local: LocalRecord,
         clock: Duration,
         calendar: Option<Arc<dyn Calendar>>,
     ) -> Self {
+        // Nobody can skip a time beyond the next one, so such a skip is damaged. It would stop the job until then.
+        if let (Some(skip), Some(calendar)) = (local.order.skip, &calendar)
+            && let Some(current) = calendar.time_at((clock + ScheduledTime::TOLERANCE).as_secs())
+            && calendar
+                .time_at(current.until)
+                .is_some_and(|next| skip.value.time >= next.until)
+        {
+            local.order.skip = None;
+        }
         let local = local.reconcile(&stored, clock, ScheduledTime::TOLERANCE);
         history.apply(&stored);
 

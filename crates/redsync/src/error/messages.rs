@@ -99,13 +99,16 @@ impl Error {
 
                 write!(
                     f,
-                    "job {name:?} is in doubt: new or restarted nodes ({restarted}) may have forgotten its last run"
+                    "job {name:?} is in doubt: new or restarted nodes ({restarted}) may have forgotten its last run, also in a flush or an eviction"
                 )?;
                 if !failed.is_empty() {
                     f.write_str(", and others failed")?;
                     write_nodes(f, &failed)?;
                 }
-                write_fix(f, "use run_if_unknown to run or skip it")
+                write_fix(
+                    f,
+                    "if it has not run, call retry_job, or else use run_if_unknown to run or skip it",
+                )
             }
             Self::NoQuorum {
                 name: Some(name),

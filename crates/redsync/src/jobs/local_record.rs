@@ -7,6 +7,7 @@ use crate::engine::Engine;
 use crate::protocol::{LocalRecord, PauseMode};
 
 /// A place on this machine for 48 bytes about one job, for [`Once::memory`](crate::Once::memory).
+/// [`JobFile`](crate::JobFile) keeps them in a file.
 ///
 /// The bytes belong to one job, on one set of nodes with one prefix. They hold no secret. Both methods are called
 /// on the job's task, so they must be quick. If they fail, the job goes on without its local record.

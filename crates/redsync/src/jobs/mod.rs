@@ -10,7 +10,7 @@
 //! * `list` and `job`: the job list, and what it shows of each job.
 //! * `control`: retry, skip, pause and resume.
 //! * `store`: reads and writes what a job keeps on the nodes.
-//! * `local_record`: what a machine keeps, in case the nodes lose their data.
+//! * `local_record` and `job_file`: what a machine keeps, in case the nodes lose their data.
 //! * `schedule`: cron expressions and time zones.
 
 // The reference lists methods in the order of these modules. Blank lines keep rustfmt from sorting them.
@@ -26,6 +26,7 @@ mod list;
 mod control;
 
 mod job;
+mod job_file;
 mod local_record;
 #[cfg(feature = "schedule")]
 mod schedule;
@@ -33,6 +34,7 @@ mod store;
 
 pub use self::control::{OrderRefusal, Ordered};
 pub use self::job::{Job, JobAttempt, JobOutcome, JobState};
+pub use self::job_file::JobFile;
 pub use self::local_record::JobMemory;
 pub use self::once::Once;
 #[cfg(feature = "blocking")]

@@ -292,7 +292,7 @@ impl Once {
     ///
     /// May be dropped at any point.
     pub async fn is_done(&self) -> Result<bool, Error> {
-        Ok(self.query().await?.1.is_some())
+        Ok(self.obstacle().await?.is_some())
     }
 
     /// Returns the last run, if it keeps the job from being due. It takes no lock, and changes
@@ -306,7 +306,7 @@ impl Once {
     ///
     /// May be dropped at any point.
     pub async fn last_run(&self) -> Result<Option<LastRun>, Error> {
-        match self.query().await?.1 {
+        match self.obstacle().await? {
             Some(SkipReason::Ran(last)) => Ok(Some(last)),
             _ => Ok(None),
         }
@@ -323,10 +323,7 @@ impl Once {
     ///
     /// May be dropped at any point.
     pub async fn skip_reason(&self) -> Result<Option<SkipReason>, Error> {
-        match self.query().await? {
-            (_, Some(reason)) => Ok(Some(reason)),
-            (call, None) => Ok(call.waits_for_its_day().await?.map(|(reason, _)| reason)),
-        }
+        Call::new(self)?.forecast().await
     }
 }
 
@@ -354,6 +351,13 @@ impl Once {
     /// minutes before it. By default it then runs, or with [`at_most_once`](Once::at_most_once)
     /// fails.
     ///
+    /// A job with a schedule that runs at most once is also in doubt if its call is over five minutes late or has
+    /// waited for the lock, and the server may have dropped its record in a flush or an eviction. That does not
+    /// apply on loopback, with the restart guard off, or on a connection of your own.
+    ///
+    /// To end the doubt about one run, prefer [`retry_job`](Redsync::retry_job). A `true` that stays in your code
+    /// repeats each later run that is in doubt.
+    ///
     /// With `true`, a new job with `L` or `#` in its schedule also runs on another day than its own.
     ///
     /// With a period, the default is an error, for up to two thirds of a period. The doubt ends
@@ -370,7 +374,8 @@ impl Once {
         }
     }
 
-    /// Keeps a *local record* of the job's last run, and of its pause or skip, in `memory`. If the nodes lose their
+    /// Keeps a *local record* of the job's last run, and of its pause or skip, in `memory`, such as a
+    /// [`JobFile`](crate::JobFile). If the nodes lose their
     /// data, that keeps this machine from repeating the run. Default: `Once::repeat` keeps one in the process, and
     /// other callers have none.
     ///

@@ -67,6 +67,8 @@ pub use self::messages::{
 #[cfg(feature = "sqlite")]
 pub use self::sqlite::{Sharing, SqliteNode};
 pub use self::url::redacted;
+#[doc(hidden)]
+pub use crate::protocol::Losses;
 pub use crate::protocol::{
     Acquired, Expiry, Extended, IfFree, OwnerLabel, Payload, Proposal, Released, Round, ServerRun,
     Ticket, Uptime,
@@ -328,6 +330,12 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     #[doc(hidden)]
     fn has_kept_data(&self) -> Option<Answer<'_, bool>> {
         self.inner()?.has_kept_data()
+    }
+
+    /// Asks the server of `name` which keys it may have dropped.
+    #[doc(hidden)]
+    fn losses<'a>(&'a self, name: &'a LockName) -> Option<Answer<'a, Losses>> {
+        self.inner()?.losses(name)
     }
 
     /// Returns the cell in which this node's first client records whether both follow tokio's

@@ -14,7 +14,7 @@ use super::{
     Uptime,
 };
 use crate::clock::TokioClock;
-use crate::protocol::{InvalidOption, LockName, Pattern, ServerRun, Token};
+use crate::protocol::{InvalidOption, LockName, Losses, Pattern, ServerRun, Token};
 use crate::sync::Mutex;
 
 /// The prefix of all of a client's keys. It is not empty.
@@ -193,6 +193,15 @@ impl Node for Prefixed {
             match self.node.replicate(&self.key(name)?) {
                 Some(replicating) => replicating.await,
                 None => Ok(()),
+            }
+        }))
+    }
+
+    fn losses<'a>(&'a self, name: &'a LockName) -> Option<Answer<'a, Losses>> {
+        Some(Box::pin(async move {
+            match self.node.losses(&self.key(name)?) {
+                Some(asking) => asking.await,
+                None => Ok(Losses::default()),
             }
         }))
     }

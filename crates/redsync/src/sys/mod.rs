@@ -98,6 +98,14 @@ pub(crate) use self::system::{coarse_now, connect_unix, limit_unacknowledged};
 /// meanwhile.
 pub(crate) const CAN_WAIT_AT_END_OF_THREAD: bool = !cfg!(windows);
 
+/// Returns how many bytes a file of this process may have, if that is limited.
+pub(crate) fn file_size_limit() -> Option<u64> {
+    cfg_select! {
+        unix => rustix::process::getrlimit(rustix::process::Resource::Fsize).current,
+        _ => None,
+    }
+}
+
 /// Makes the C library call `hook` when `main` returns. On Unix, `std::process::exit` calls it too.
 /// If the C library has no memory left for the hook, it is not called.
 #[expect(unsafe_code, reason = "std has no hook for the exit")]

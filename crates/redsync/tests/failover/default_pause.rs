@@ -571,3 +571,38 @@ fn await_link(replica: &RedisServer) {
         replica.info("replication").contains("link_status:up")
     });
 }
+
+#[test]
+fn a_remote_server_reports_a_flush_and_an_eviction_but_a_local_one_does_not() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let losses = async |url: String| {
+            let node = redsync::redis::RedisNode::open(&url).unwrap();
+            let node: Vec<std::sync::Arc<dyn redsync::node::Node>> =
+                vec![std::sync::Arc::new(node)];
+            let client = network.builder().nodes(node.clone()).build().unwrap();
+            client.inspect("job").await.unwrap();
+            let name = redsync::LockName::new("job").unwrap();
+            let losses = node[0].losses(&name).unwrap().await.unwrap();
+            (losses.was_flushed, losses.has_evicted)
+        };
+        let remote = || losses(Network::remote_url(&server));
+        assert_eq!(remote().await, (false, false));
+
+        server.command(&["FLUSHDB"]);
+        assert_eq!(remote().await, (true, false));
+
+        server.command(&["SET", "page", "text"]);
+        server.command(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
+        server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+        wait_until("the page is evicted", DEADLINE, || {
+            server.get("page").is_none()
+        });
+        server.command(&["CONFIG", "SET", "maxmemory", "0"]);
+        assert_eq!(remote().await, (true, true));
+        assert_eq!(losses(server.url()).await, (false, false));
+
+        server.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+        assert_eq!(remote().await, (true, false));
+    });
+}

@@ -11,7 +11,7 @@ use redsync::{ErrorKind, Guess, Once, Redsync};
 use redsync_testkit::{ms, secs, temporary_directory};
 use tokio::time::sleep;
 
-use crate::support::calendar::{Calendar, START, remove, wipe};
+use crate::support::calendar::{Calendar, START, flush, remove, wipe};
 use crate::support::scripted::{Kind, Scripted};
 use crate::support::stores::Stores;
 use crate::support::{assert_contains, client_on};
@@ -455,4 +455,50 @@ async fn a_new_job_for_one_day_of_the_month_makes_up_its_time_under_two_spelling
     }
 
     assert_eq!(hours, [27.0 * 24.0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_standby_doubts_a_payment_whose_holder_has_vanished_in_a_flush() {
+    let calendar = Calendar::new();
+    let nodes = calendar.nodes(1);
+    let client = calendar.client(&nodes);
+    let job = client.once_at("job", "TZ=UTC @daily").at_most_once();
+    let holder = client.mutex("job").renew(false).lock().await.unwrap();
+
+    let flushing = async {
+        calendar.at(1.0).await;
+        flush(&nodes[0]).await;
+    };
+    let (standby, ()) = tokio::join!(job.begin(), flushing);
+
+    assert!(standby.unwrap_err().to_string().contains("retry_job"));
+    drop(holder);
+    calendar.at(60.0).await;
+    client.retry_job("job").await.unwrap().unwrap();
+    assert!(job.begin().await.unwrap().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_month_end_payment_that_was_refused_on_its_day_stays_in_doubt_on_the_next() {
+    let calendar = Calendar::new();
+    let nodes = calendar.nodes(1);
+    let job = calendar
+        .client(&nodes)
+        .once_at("job", "TZ=UTC 0 0 L * *")
+        .at_most_once();
+    flush(&nodes[0]).await;
+    assert!(job.begin().await.unwrap().is_none());
+
+    calendar.at(27.0 * 86_400.0).await;
+    job.run(async { Ok::<_, ()>(()) })
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
+    flush(&nodes[0]).await;
+
+    for day in [27.5, 28.5] {
+        calendar.at(day * 86_400.0).await;
+        assert!(job.begin().await.is_err(), "{day}");
+    }
 }

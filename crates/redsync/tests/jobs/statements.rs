@@ -1,7 +1,7 @@
 //! Holds what redsync says about a job against what it then does, in seeded histories on paused time.
 //!
-//! Two machines call the job with `run`, two with `repeat`, or all four take part. Runs fail and crash, the
-//! schedule is edited, the nodes lose their data, and an operator gives orders, also in the middle of a run. Each
+//! Two machines call the job with `run`, two with `repeat`, or all four take part. Runs fail and crash, new containers
+//! call late, the schedule is edited, the nodes lose their data, and an operator gives orders, also in the middle of a run. Each
 //! step begins with the job's state and ends with a check of all that was said.
 //!
 //! `REDSYNC_JOB_STATEMENTS` sets the number of seeds, and `REDSYNC_SEED` the first one.
@@ -95,7 +95,7 @@ struct Facts {
     /// the machines remember its run or its order.
     hidden_until: u64,
     restarted: u64,
-    /// True from a loss of data until the next success.
+    /// True once the nodes have lost their data.
     has_lost_data: bool,
     /// What the list or an order has last named as the next run.
     next: Option<u64>,
@@ -155,11 +155,12 @@ impl History {
                 work.crashes_once = self.has_memory && self.rng.random_ratio(1, 8);
             }
             let is_time_near = self.following(self.now()) < self.now() + 3 * SETTLE;
-            let step = self.rng.random_range(0..16);
+            let step = self.rng.random_range(0..17);
             match step {
                 _ if is_time_near => self.pass_next_time().await,
                 0..4 => self.pass_next_time().await,
-                4..6 => self.call_late().await,
+                4 | 5 => self.call_late().await,
+                16 => self.call_from_a_new_container().await,
                 6..12 => self.give_order().await,
                 12 | 13 => self.lose_data(step == 13).await,
                 _ if !self.has_memory => self.call_late().await,
@@ -213,6 +214,31 @@ impl History {
         let is_ok = said.is_some_and(|job| job.state(secs(SETTLE / 2)) == JobState::Ok);
         if is_ok && (has_started || was_refused) && self.current() > self.facts.hidden_until {
             self.breaks("the job was ok, and yet a run was due");
+        }
+    }
+
+    /// It has no local record, so only the nodes can keep it from paying twice.
+    async fn call_from_a_new_container(&mut self) {
+        // After a flush, it would not know of a pause or a skip.
+        let is_called_off =
+            self.current() < self.facts.paused_until || self.current() <= self.skipped();
+        if !self.at_most_once || self.now() <= self.current() + 300 || is_called_off {
+            return self.settle(None).await;
+        }
+        self.work.lock().unwrap().crashes_once = false;
+        let (before, mut container) = (self.starts(), self.machine(0));
+        container.memory = None;
+
+        let work = container.work(secs(self.current()));
+        let result = container.start().0.run(work).await;
+        self.steps.push(format!("container: {result:?}"));
+        self.settle(None).await;
+        self.check_starts(before);
+        if result.is_err() && !self.is_in_doubt() {
+            self.breaks("a call was refused without a reason");
+        }
+        if result.is_err() && self.job().await.is_none() {
+            self.breaks("a job whose call was refused is not listed");
         }
     }
 
@@ -537,7 +563,9 @@ impl History {
     }
 
     fn is_in_doubt(&self) -> bool {
-        self.at_most_once && self.current() < self.facts.restarted + 301
+        let is_late = self.now() > self.current() + 300;
+        let is_young = self.current() < self.facts.restarted + 301;
+        self.at_most_once && (is_young || is_late && self.facts.has_lost_data)
     }
 
     fn now(&self) -> u64 {

@@ -87,6 +87,7 @@ pub(crate) async fn flush(node: &Scripted) {
     let page = node.list(&everything, "").await.unwrap();
     let names: Vec<_> = page.locks.iter().map(|lock| lock.name.as_str()).collect();
     remove(node, &names).await;
+    node.reports_flush();
 }
 
 /// Removes the leases with these `names`, whoever holds them.

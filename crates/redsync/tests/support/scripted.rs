@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use redsync::clock::{Clock, Instant, SystemClock};
 use redsync::inspect::Search;
 use redsync::node::{
-    Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, Listed, Listener, Look,
+    Acquired, Answer, Claim, ClientId, Entered, Extended, IfFree, Listed, Listener, Look, Losses,
     MemoryNode, Node, NodeFault, Offer, Offered, Page, Place, Released, Succession, Uptime,
 };
 use redsync::{LockName, Token};
@@ -67,6 +67,7 @@ pub(crate) type Apply = Answer<'static, ()>;
 #[derive(Default)]
 struct State {
     inspections: usize,
+    was_flushed: bool,
     scripts: HashMap<Kind, Script>,
     uptime: Option<Box<dyn Fn() -> Answer<'static, Uptime> + Send>>,
     may_fail_over: bool,
@@ -223,6 +224,11 @@ impl Scripted {
             .collect()
     }
 
+    /// Makes the node's statistics show a flush.
+    pub(crate) fn reports_flush(&self) {
+        self.state().was_flushed = true;
+    }
+
     pub(crate) fn inspections(&self) -> usize {
         self.state().inspections
     }
@@ -365,6 +371,17 @@ impl Node for Scripted {
             })
             .await
         }))
+    }
+
+    fn losses<'a>(&'a self, name: &'a LockName) -> Option<Answer<'a, Losses>> {
+        if !self.state().was_flushed {
+            return self.direct.losses(name);
+        }
+        let losses = Losses {
+            was_flushed: true,
+            ..Losses::default()
+        };
+        Some(Box::pin(ready(Ok(losses))))
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {

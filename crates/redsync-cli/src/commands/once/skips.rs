@@ -52,6 +52,7 @@ impl Skips<'_> {
     pub(super) async fn explain(&self, reason: SkipReason) -> Exit {
         let Self { client, args, .. } = *self;
         let name = &args.run.name;
+        let retry = command_for(Action::Retry, client, name);
         let skipped = |kind, why: String| Skip {
             kind,
             message: format!("{} is skipped, because {why}", quoted(name)),
@@ -74,16 +75,13 @@ impl Skips<'_> {
                 has_read_orders,
                 ..
             } => {
-                let or_retry = match has_read_orders {
-                    true => format!(", or after {}", command_for(Action::Retry, client, name)),
-                    false => {
-                        "; a retry does not help, because this user may not read the job's orders"
-                            .to_owned()
-                    }
+                let way_out = if has_read_orders {
+                    format!("after {retry}, or now with --unknown run")
+                } else {
+                    "now with --unknown run; a retry does not help, because this user may not read the job's orders".to_owned()
                 };
                 let why = format!(
-                    "this machine remembers its run, which the nodes seem to have lost; it is due again in {}, or now \
-                     with --unknown run{or_retry}",
+                    "this machine remembers its run, which the nodes seem to have lost; it is due again in {}, or {way_out}",
                     in_words(due_in)
                 );
                 Skip {
@@ -123,16 +121,17 @@ impl Skips<'_> {
             },
             SkipReason::NotItsDay { due_in, .. } => {
                 let why = format!(
-                    "the nodes know no earlier run and this is not its day; it is due in {}, or now with --unknown run",
+                    "the nodes know no earlier run and this is not its day; it is due in {}, or after {retry}, or now with --unknown run",
                     in_words(due_in)
                 );
                 // A new job looks the same as a forgotten one.
                 skipped("not_its_day", why).doubtful()
             }
             SkipReason::InDoubt => {
-                let why =
-                    "you passed --unknown skip and the nodes may have forgotten that it has run";
-                skipped("in_doubt", why.to_owned()).doubtful()
+                let why = format!(
+                    "you passed --unknown skip and the nodes may have forgotten that it has run; if it has not, use {retry}"
+                );
+                skipped("in_doubt", why).doubtful()
             }
             _ => Skip {
                 kind: "ran",
@@ -219,7 +218,7 @@ impl Skips<'_> {
                 args.schedule
             );
             let skip = format!("{} {:?}", skip.kind, self.run_number());
-            risks::is_new("skipped", &subject, &skip, report)
+            risks::is_new_skip(&subject, &skip, report)
         };
         let report = Report {
             quiet: report.quiet && !is_news,

@@ -283,3 +283,16 @@ fn a_registration_that_an_order_has_prolonged_shows_no_missed_payment() {
         (Status::Unknown, false, true)
     );
 }
+
+#[test]
+fn a_remembered_skip_beyond_the_next_time_does_not_count() {
+    let obstacle = |day| {
+        let mut job = Job::succeeded_on(9);
+        job.local.order.skip(at(10, 3), night(day));
+        job.timeline().obstacle(night(10))
+    };
+    assert_eq!(
+        [obstacle(11), obstacle(12)],
+        [Some(Obstacle::LocalOrder), None]
+    );
+}

@@ -29,14 +29,18 @@ pub(in crate::jobs) struct Call {
     /// True if the schedule has `L` or `#`, and the call came on a later day than its time. A new job then waits
     /// for its next time.
     pub(super) is_off_day: bool,
+    /// True if a flush or an eviction raises no doubt, because it is another day, and the job may be new.
+    pub(super) is_spared: bool,
 }
 
 impl Call {
     /// Creates a call that arrives now.
     pub(in crate::jobs) fn new(job: &Once) -> Result<Self, Error> {
         let (run, is_off_day) = job.run_at(job.wall_clock())?;
+        let is_off_day = is_off_day && job.runs_if_unknown != Some(true);
         Ok(Self {
-            is_off_day: is_off_day && job.runs_if_unknown != Some(true),
+            is_off_day,
+            is_spared: is_off_day,
             ..Self::for_run(Arc::new(job.clone()), run)?
         })
     }
@@ -72,6 +76,7 @@ impl Call {
             },
             config: Arc::new(config),
             is_off_day: false,
+            is_spared: false,
         })
     }
 
@@ -79,6 +84,7 @@ impl Call {
     pub(super) fn renewed(&self) -> Result<Self, Error> {
         Ok(Self {
             is_off_day: self.is_off_day,
+            is_spared: self.is_spared,
             ..Self::for_run(Arc::clone(&self.job), self.run)?
         })
     }

@@ -85,14 +85,17 @@ impl Once {
             Run::Periodic(period) => (None, period.length()),
         };
         let skipped = |reason| Begun::Skipped(reason, time.map(|time| time.time));
-        let arrived = match call.arrive().await? {
+        let mut arrived = match call.arrive().await? {
             Ok(arrived) => arrived,
             Err(reason) => return Ok(skipped(reason)),
         };
 
         let next_in = time.map_or(period, |time| arrived.call.time_until(time.until));
         let step = match lock(next_in).await {
-            Locked::Held(guard) => arrived.begin(guard, TryLimit::NoDeadline).await?,
+            Locked::Held { guard, has_waited } => {
+                arrived.arrival.has_waited_for_lock = has_waited;
+                arrived.begin(guard, TryLimit::NoDeadline).await?
+            }
             Locked::Failed(error) => return Ok(Begun::NotLocked(error)),
             Locked::GaveUp(error) => match arrived.skip_reason().await {
                 Ok(Some(reason)) => Err(reason),
@@ -102,11 +105,9 @@ impl Once {
         Ok(step.map_or_else(skipped, |turn| Begun::Turn(Box::new(turn))))
     }
 
-    /// Returns why a call would skip the job, without changing anything.
-    pub(super) async fn query(&self) -> Result<(Call, Option<SkipReason>), Error> {
-        let call = Call::new(self)?;
-        let skip = call.query(None).await?.skip.clone();
-        Ok((call, skip))
+    /// Returns what keeps the job from being due, without changing anything.
+    pub(super) async fn obstacle(&self) -> Result<Option<SkipReason>, Error> {
+        Ok(Call::new(self)?.query(None).await?.skip.clone())
     }
 }
 
@@ -114,7 +115,11 @@ impl Once {
 #[doc(hidden)]
 #[derive(Debug)]
 pub enum Locked<E> {
-    Held(Guard),
+    /// `has_waited` is for a wait that the guard does not know of, because it took several calls.
+    Held {
+        guard: Guard,
+        has_waited: bool,
+    },
     Failed(E),
     /// The error counts only if the job is still due.
     GaveUp(E),
@@ -202,6 +207,7 @@ impl Call {
             at: self.engine().enter_runtime()?,
             is_called: None,
             has_waited_out_doubt: false,
+            has_waited_for_lock: false,
         };
         let finding = Box::pin(self.read_on_arrival(&mut arrival)).await?;
         let (mut time, mut probe) = (None, None);
@@ -473,6 +479,7 @@ impl JobCall {
     async fn begin(mut self, guard: Guard, limit: TryLimit) -> Step<Turn> {
         self.call = self.call.renewed()?;
         self.call.limit = limit;
+        self.arrival.has_waited_for_lock |= guard.has_waited;
 
         let earlier = self.call.read_earlier_attempts();
         match Box::pin(self.read_again()).await? {
@@ -485,19 +492,17 @@ impl JobCall {
         }
     }
 
-    async fn read_again(&self) -> Step<Arc<Finding>> {
-        let call = &self.call;
-        let finding = match call.query(Some(self.arrival)).await {
-            Ok(finding) => finding,
-            Err(error) => return Err(call.refuse(error).await),
+    async fn read_again(&mut self) -> Step<Arc<Finding>> {
+        let finding = match self.query_under_lock().await? {
+            Ok(finding) if self.call.is_off_day => finding,
+            step => return Ok(step),
         };
-        if let Some(reason) = call.act_on(&finding).await {
-            return Ok(Err(reason));
-        }
+        let (call, Run::Scheduled(time)) = (&self.call, self.call.run) else {
+            return Ok(Ok(finding));
+        };
 
-        if let Some((reason, mut snapshot)) = call.waits_for_its_day().await?
-            && let Run::Scheduled(time) = call.run
-        {
+        let mut snapshot = call.snapshot(call.query_timeout()).await?;
+        if let Some(reason) = call.waits_for_its_day(&snapshot)? {
             // From here on, the job's times are made up like any other's.
             let registered = snapshot.history.registration.as_ref();
             if registered.is_none_or(|it| it.scheduled.schedule != time.schedule) {
@@ -513,25 +518,48 @@ impl JobCall {
             events::job_waits_for_its_day(&call.store.job);
             return Ok(Err(reason));
         }
+
+        // If the entries say that the time has started or is unknown, its record may have been dropped after all.
+        if call.job.at_most_once && call.timeline(&snapshot).status(time) != Status::Due {
+            self.call.is_spared = false;
+            return self.query_under_lock().await;
+        }
         Ok(Ok(finding))
+    }
+
+    async fn query_under_lock(&self) -> Step<Arc<Finding>> {
+        match self.call.query(Some(self.arrival)).await {
+            Ok(finding) => Ok(self.call.act_on(&finding).await.map_or(Ok(finding), Err)),
+            Err(error) => Err(self.call.refuse(error).await),
+        }
     }
 }
 
 impl Call {
-    /// Returns the reason to skip a new job on another day than its own, and what the nodes have of that job.
-    pub(super) async fn waits_for_its_day(&self) -> Result<Option<(SkipReason, Snapshot)>, Error> {
-        let (true, Run::Scheduled(time)) = (self.is_off_day, self.run) else {
-            return Ok(None);
-        };
-        let snapshot = self.snapshot(self.query_timeout()).await?;
-        if !snapshot.history.is_new() || self.timeline(&snapshot).is_open(time) {
-            return Ok(None);
+    /// Returns the reason to skip a call on another day than the job's own, if `snapshot` shows that the job is new.
+    fn waits_for_its_day(&self, snapshot: &Snapshot) -> Result<Option<SkipReason>, Error> {
+        match (self.run, &snapshot.entries_error) {
+            (Run::Scheduled(time), _)
+                if !snapshot.history.is_new() || self.timeline(snapshot).is_open(time) =>
+            {
+                Ok(None)
+            }
+            (_, Some(error)) => Err(error.clone()),
+            (Run::Scheduled(time), None) => Ok(Some(SkipReason::NotItsDay {
+                due_in: self.time_until(time.until),
+            })),
+            (Run::Periodic(_), None) => Ok(None),
         }
-        let due_in = self.time_until(time.until);
-        Ok(Some((
-            SkipReason::NotItsDay { due_in },
-            snapshot.complete()?,
-        )))
+    }
+
+    /// As [`Once::skip_reason`].
+    pub(super) async fn forecast(&self) -> Result<Option<SkipReason>, Error> {
+        match self.query(None).await?.skip.clone() {
+            None if self.is_off_day => {
+                self.waits_for_its_day(&self.snapshot(self.query_timeout()).await?)
+            }
+            skip => Ok(skip),
+        }
     }
 
     /// Begins to read the job's entries in the background, before this attempt replaces them.

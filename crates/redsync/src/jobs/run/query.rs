@@ -70,6 +70,8 @@ pub(super) struct Arrival {
     pub(super) is_called: Option<bool>,
     /// True if the nodes could not decide at the real arrival. `at` is then the later time at which they can.
     pub(super) has_waited_out_doubt: bool,
+    /// True if the caller has since waited while another client held the job's lock.
+    pub(super) has_waited_for_lock: bool,
 }
 
 impl Call {
@@ -125,6 +127,7 @@ impl Call {
             quorum: engine.quorum,
             waited: waited(),
             was_called: arrival.and_then(|arrival| arrival.is_called),
+            has_waited_for_lock: arrival.is_some_and(|arrival| arrival.has_waited_for_lock),
         };
         // Before the replies, so that a run which ends meanwhile is not taken for a lost one.
         let local = job.local.load();
@@ -132,16 +135,18 @@ impl Call {
         let rule = self.config.settings.pause_rule;
         let avoids_doubt = job.at_most_once || job.runs_if_unknown == Some(false);
         let replies = engine.ask_all(RequestKind::Look, self.query_timeout(), |node| {
-            let (store, run, waited) = (self.store.clone(), self.run, query.waited);
+            let (store, mut query) = (self.store.clone(), query.clone());
+            // The node is not asked for its losses if the answer would change nothing.
+            query.at_most_once &= job.runs_if_unknown != Some(true) && !self.is_spared;
             async move {
-                match run {
+                match query.run {
                     Run::Scheduled(time) => {
-                        scheduled::query(&*node, &store, time, rule.is_guard()).await
+                        scheduled::query(&*node, &store, time, &query, rule).await
                     }
                     Run::Periodic(period) => {
                         let query = PeriodicQuery {
                             period,
-                            waited,
+                            waited: query.waited,
                             rule,
                             avoids_doubt,
                         };

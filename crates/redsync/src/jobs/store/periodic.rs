@@ -14,7 +14,7 @@ use crate::engine::broadcast::NodeResult;
 use crate::error::Error;
 use crate::node::{Claim, Holder, Node, NodeFault, Uptime};
 use crate::protocol::{
-    Expiry, LockName, Order, PauseRule, Period, Reading, RecordedRun, RunRecord, Token,
+    Expiry, LockName, Losses, Order, PauseRule, Period, Reading, RecordedRun, RunRecord, Token,
 };
 use crate::sync::join_all;
 
@@ -280,7 +280,12 @@ async fn read(node: &dyn Node, job: &LockName, period: Period) -> Result<Reading
             ago,
             needs_whole_period,
         };
-        Ok(Some(RunRecord { name, holder, run }))
+        Ok(Some(RunRecord {
+            name,
+            holder,
+            run,
+            is_in_ledger: false,
+        }))
     };
     let records = join_all(period.numbers_of_records(micros(clock)).map(read_one)).await;
     let records = records.into_iter().filter_map(Result::transpose);
@@ -291,6 +296,7 @@ async fn read(node: &dyn Node, job: &LockName, period: Period) -> Result<Reading
         records: records.collect::<Result<_, NodeFault>>()?,
         is_called: calls.holder.is_some(),
         order: Order::default(),
+        losses: Losses::default(),
     })
 }
 

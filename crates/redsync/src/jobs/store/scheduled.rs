@@ -13,17 +13,18 @@ use crate::admin::inspect::Inspection;
 use crate::error::{Error, Operation};
 use crate::node::{Holder, Node, NodeFault, Uptime};
 use crate::protocol::{
-    Entry, Expiry, LockName, Order, Reading, RecordedRun, RunRecord, ScheduledRuns, ScheduledTime,
-    token_id,
+    Entry, Expiry, JobQuery, LockName, Losses, Order, PauseMode, PauseRule, Reading, RecordedRun,
+    RunRecord, ScheduledRuns, ScheduledTime, token_id,
 };
 
-/// Answers the query of a call for `time`, on one node. Without the restart guard (`is_guarded`), an uptime that
-/// the node does not report raises no doubt.
+/// Answers the `query` of a call for `time`, on one node. `rule` says how the job's lock treats a server that has lost
+/// its data.
 pub(in crate::jobs) async fn query(
     node: &dyn Node,
     store: &JobStore,
     time: ScheduledTime,
-    is_guarded: bool,
+    query: &JobQuery,
+    rule: PauseRule,
 ) -> Result<NodeAnswer, NodeFault> {
     let began = store.engine.clock.now();
     let (stored, order) = tokio::join!(
@@ -39,15 +40,22 @@ pub(in crate::jobs) async fn query(
     let took = store.engine.clock.now().saturating_since(began);
     stored.refuse_future_record(time, &order.order)?;
 
+    let mut reading = Reading {
+        clock: stored.clock,
+        uptime: shortest_uptime([one, other], took, rule.is_guard()),
+        records: stored.records(),
+        is_called: false,
+        order: order.order,
+        losses: Losses::default(),
+    };
+    // Tests turn the restart guard off, empty their server, and expect the job to run again.
+    if rule.mode() != PauseMode::Off && query.needs_losses(&reading) {
+        reading.losses = stored.losses(node).await?;
+    }
+
     let promoted = node.server_run().and_then(|run| run.since_promotion);
     Ok(NodeAnswer {
-        reading: Reading {
-            clock: stored.clock,
-            uptime: shortest_uptime([one, other], took, is_guarded),
-            records: stored.into_records(),
-            is_called: false,
-            order: order.order,
-        },
+        reading,
         order,
         // The date of a promotion may be far too late.
         advisory_uptime: promoted.map_or(Uptime::Unbroken, Uptime::AtLeast),
@@ -128,6 +136,7 @@ struct NodeRecords {
     names: [LockName; 2],
     holders: [Option<Holder>; 2],
     runs: ScheduledRuns,
+    is_in_ledger: [bool; 2],
     /// The node's clock.
     clock: Duration,
 }
@@ -138,6 +147,7 @@ impl NodeRecords {
         let (one, other) = tokio::try_join!(node.inspect(&names[0]), node.inspect(&names[1]))?;
 
         let clock = node_clock(&one)?.max(node_clock(&other)?);
+        let is_in_ledger = [one.is_in_ledger, other.is_in_ledger];
         let holders = [one.holder, other.holder];
         let run_in =
             |holder: &Option<Holder>| ScheduledTime::in_payload(holder.as_ref()?.payload()?);
@@ -145,6 +155,7 @@ impl NodeRecords {
             names,
             runs: holders.each_ref().map(run_in),
             holders,
+            is_in_ledger,
             clock,
         })
     }
@@ -173,17 +184,40 @@ impl NodeRecords {
         }
     }
 
-    fn into_records(self) -> Vec<RunRecord> {
-        let places = self.names.into_iter().zip(self.holders).zip(self.runs);
-        let records = places.filter_map(|((name, holder), run)| {
-            let (holder, run) = (holder?, RecordedRun::Scheduled(run?));
-            Some(RunRecord { name, holder, run })
-        });
-        records.collect()
+    fn records(&self) -> Vec<RunRecord> {
+        let record = |place: usize| {
+            Some(RunRecord {
+                run: RecordedRun::Scheduled(self.runs[place]?),
+                holder: self.holders[place].clone()?,
+                name: self.names[place].clone(),
+                is_in_ledger: self.is_in_ledger[place],
+            })
+        };
+        (0..2).filter_map(record).collect()
+    }
+
+    /// Returns the losses of the server that would have the next record.
+    async fn losses(&self, node: &dyn Node) -> Result<Losses, NodeFault> {
+        // In a cluster, either name may have had it if both are free.
+        let mut all = Losses::default();
+        for place in (0..2).filter(|place| self.runs[*place].is_none()) {
+            let Some(asking) = node.losses(&self.names[place]) else {
+                break;
+            };
+            let losses = asking.await?;
+            all.was_flushed |= losses.was_flushed;
+            all.has_evicted |= losses.has_evicted;
+            all.is_sharded = losses.is_sharded;
+            if !losses.is_sharded {
+                break;
+            }
+        }
+        Ok(all)
     }
 }
 
-/// Returns the shorter of two uptimes, as it was `ago`.
+/// Returns the shorter of two uptimes, as it was `ago`. Without the restart guard, one that the node does not report
+/// raises no doubt.
 fn shortest_uptime(uptimes: [Uptime; 2], ago: Duration, is_guarded: bool) -> Uptime {
     let mut shortest = None;
     for uptime in uptimes {

@@ -12,7 +12,7 @@ use crate::runtime::cold::Cold;
 use crate::wait::{TryLimit, WaitLimit};
 
 use super::CallSoFar;
-use super::report::WaitWarnings;
+use super::report::{Tries, WaitWarnings};
 use super::split_vote::try_once;
 
 /// Polls for the lock, as Go's redsync does: until a try succeeds, or until the time or the tries
@@ -27,7 +27,7 @@ pub(super) fn poll<'a>(
     delay: &'a RetryDelay,
     so_far: Option<CallSoFar>,
     began: Instant,
-    tries: &'a mut u32,
+    tries: &'a mut Tries,
 ) -> Cold<'a, Result<Guard, Error>> {
     Box::pin(try_until_limit(
         engine, settings, delay, so_far, began, tries,
@@ -40,7 +40,7 @@ async fn try_until_limit(
     delay: &RetryDelay,
     so_far: Option<CallSoFar>,
     began: Instant,
-    tries: &mut u32,
+    tries: &mut Tries,
 ) -> Result<Guard, Error> {
     let deadline = settings.options.wait.end(began);
     // When the current series of tries without a quorum began.
@@ -58,8 +58,8 @@ async fn try_until_limit(
             Some(error) => error,
             None => {
                 counted_tries = counted_tries.saturating_add(1);
-                *tries = tries.saturating_add(1);
-                let limit = if *tries == 1 {
+                tries.count = tries.count.saturating_add(1);
+                let limit = if tries.count == 1 {
                     settings.options.wait.first_try(began)
                 } else {
                     TryLimit::later(deadline)
@@ -71,6 +71,7 @@ async fn try_until_limit(
             }
         };
 
+        tries.note_refusal(&error);
         let now = engine.clock.now();
         let is_over = deadline.is_some_and(|deadline| now >= deadline);
         if error.is_permanent() {

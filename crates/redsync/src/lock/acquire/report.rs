@@ -92,13 +92,34 @@ pub(crate) fn correct_deadline_error(engine: &Engine, settings: &Settings, error
     }
 }
 
+/// How the tries of one call have gone so far.
+#[derive(Default)]
+pub(crate) struct Tries {
+    pub(crate) count: u32,
+    pub(super) has_met_holder: bool,
+}
+
+impl Tries {
+    /// Notes whether another client had the lock. Several tokens show only that callers have split a free one.
+    #[cold]
+    pub(super) fn note_refusal(&mut self, refusal: &Error) {
+        let mut tokens = refusal.nodes().iter().filter_map(|node| match node {
+            NodeError::Taken { holder, .. } => Some(holder.token()),
+            _ => None,
+        });
+        if let Some(first) = tokens.next() {
+            self.has_met_holder |= tokens.all(|token| token == first);
+        }
+    }
+}
+
 /// Emits the event for one call to acquire a lock: acquired, not acquired, or cancelled if it is
 /// dropped before [`end`](Self::end).
 pub(crate) struct Acquiring {
     engine: Arc<Engine>,
     name: LockName,
     pub(super) began: Instant,
-    pub(crate) tries: u32,
+    pub(crate) tries: Tries,
     is_over: bool,
 }
 
@@ -108,7 +129,7 @@ impl Acquiring {
             engine: Arc::clone(engine),
             name: name.clone(),
             began,
-            tries: 0,
+            tries: Tries::default(),
             is_over: false,
         }
     }
@@ -119,13 +140,16 @@ impl Acquiring {
         match &locked {
             Ok(guard) => events::acquired(
                 &self.name,
-                self.tries,
+                self.tries.count,
                 || self.waited(),
                 || guard.remaining(),
             ),
-            Err(error) => events::not_acquired(&self.name, self.tries, self.waited(), error),
+            Err(error) => events::not_acquired(&self.name, self.tries.count, self.waited(), error),
         }
-        locked.map(Guard::given_to_caller)
+        locked.map(|mut guard| {
+            guard.has_waited = self.tries.has_met_holder;
+            guard.given_to_caller()
+        })
     }
 
     fn waited(&self) -> Duration {
@@ -136,7 +160,7 @@ impl Acquiring {
 impl Drop for Acquiring {
     fn drop(&mut self) {
         if !self.is_over {
-            events::cancelled(&self.name, self.tries, self.waited());
+            events::cancelled(&self.name, self.tries.count, self.waited());
         }
     }
 }

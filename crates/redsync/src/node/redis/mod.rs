@@ -39,6 +39,7 @@ use self::ops::failover::FailoverGuard;
 use self::ops::hints::Hints;
 use self::ops::holders::read_holders;
 use self::ops::list::list_page;
+use self::ops::losses::losses;
 use self::ops::offer::begin_offer;
 use self::ops::permissions::connect;
 use self::ops::queue::enter_queue;
@@ -50,7 +51,7 @@ use super::{
     Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Search, Succession, Uptime,
 };
 use crate::node::watch::Watch;
-use crate::protocol::{Expiry, LockName, PauseMode, ServerRun, Token};
+use crate::protocol::{Expiry, LockName, Losses, PauseMode, ServerRun, Token};
 use crate::protocol::{RequestTimeout, TimeoutFactor};
 use crate::sync::Mutex;
 
@@ -281,10 +282,14 @@ impl Node for RedisNode {
         }))
     }
 
+    fn losses<'a>(&'a self, name: &'a LockName) -> Option<Answer<'a, Losses>> {
+        Some(Box::pin(losses(&self.route, name)))
+    }
+
     fn has_kept_data(&self) -> Option<Answer<'_, bool>> {
         let server = self.route.single()?;
         Some(Box::pin(async {
-            let persistence = replies::text(server.execute(info::persistence()).await)?;
+            let persistence = replies::text(server.execute(info::section("persistence")).await)?;
             Ok(info::has_kept_data(&persistence))
         }))
     }

@@ -232,7 +232,7 @@ impl PermitAcquisition {
 
     /// Hands the result to the caller, and reports it.
     fn end(mut self, collected: Result<Guards, Error>) -> Result<Guards, Error> {
-        self.acquiring.tries = 1;
+        self.acquiring.tries.count = 1;
         let held = match collected.and_then(Guards::unless_lapsed) {
             Ok(held) => held,
             Err(error) => {

@@ -302,9 +302,20 @@ pub(crate) fn replica_count(info: &str) -> usize {
     count.unwrap_or_default()
 }
 
-/// Returns the command for [`has_kept_data`].
-pub(crate) fn persistence() -> Command {
-    Command::new("INFO").arg("persistence")
+/// Returns the command that reads one section. Before Redis 7, it cannot name several.
+pub(crate) fn section(name: &'static str) -> Command {
+    Command::new("INFO").arg(name)
+}
+
+/// Returns true if the section `commandstats` counts a flush.
+pub(crate) fn was_flushed(commandstats: &str) -> bool {
+    CommandCounts::parse(commandstats).is_some_and(|counts| counts.flushes > 0)
+}
+
+/// Returns true if the server has evicted keys, and its policy does not spare those without a TTL.
+pub(crate) fn has_evicted_any_key(stats: &str, memory: &str) -> bool {
+    field(stats, "evicted_keys").is_some_and(|count| count != "0")
+        && field(memory, "maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys-"))
 }
 
 /// Returns true if the server has started from an append-only file that had data.

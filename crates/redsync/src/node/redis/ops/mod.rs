@@ -14,6 +14,7 @@ pub(crate) mod failover;
 pub(crate) mod hints;
 pub(crate) mod holders;
 pub(crate) mod list;
+pub(crate) mod losses;
 pub(crate) mod offer;
 pub(crate) mod paused;
 pub(crate) mod permissions;

@@ -178,7 +178,7 @@ pub(super) async fn has_kept_data(
     open: &mut RawConnection,
     account: &Account,
 ) -> Result<bool, NodeFault> {
-    let persistence = text(open, &info::persistence(), account).await?;
+    let persistence = text(open, &info::section("persistence"), account).await?;
     Ok(info::has_kept_data(&persistence))
 }
 

@@ -1,13 +1,17 @@
-//! `once` keeps a copy of each run, which counts if the server loses the run's record.
+//! `once` keeps a local record of each run, which counts if the server loses the run's record.
 
 use std::fs;
+use std::path::PathBuf;
 
+use redsync::JobFile;
+use redsync_proto::{LocalRecord, Order};
 use redsync_testkit::{RedisServer, secs};
 
 use crate::support::{Machine, Outcome};
 
 const CADENCES: [[&str; 2]; 2] = [["--every", "1d"], ["--schedule", "TZ=UTC 0 0 29 2 */7"]];
-const COPY: &str = "state/redsync/last-runs";
+const TABLE: &str = "state/redsync/last-runs";
+const FILES: &str = "state/redsync/jobs";
 
 fn once(machine: &Machine, cadence: [&str; 2], options: &[&str]) -> Outcome {
     machine.redsync([&["once"], &cadence[..], options, &["job", "echo", "ran"]].concat())
@@ -111,8 +115,10 @@ fn a_copy_that_is_damaged_or_cannot_be_written_stops_no_job() {
     let server = RedisServer::start();
     let [damaged, unusable] = [(); 2].map(|()| Machine::with_nodes([&server]));
     pay(&damaged, CADENCES[0]);
-    fs::write(damaged.path(COPY), vec![0xff; 200_000]).unwrap();
-    fs::create_dir_all(unusable.path(COPY)).unwrap();
+    fs::write(&files_of(&damaged)[0], vec![0xff; 72]).unwrap();
+    fs::write(damaged.path(TABLE), vec![0xff; 200_000]).unwrap();
+    fs::create_dir_all(unusable.path(TABLE)).unwrap();
+    fs::write(unusable.path(FILES), "").unwrap();
 
     for machine in [damaged, unusable] {
         server.command(&["FLUSHALL"]);
@@ -193,17 +199,21 @@ fn a_forced_unlock_outvotes_the_copies_also_if_its_user_may_not_read_the_notes()
 
 /// Writes the entry of `once --every 1d job` as 0.3.0 does. Only its key and its time vary.
 fn record_former_run(machine: &Machine, server: &RedisServer, began: std::time::Duration) {
-    let tag = const_fnv1a_hash::fnv1a_hash_str_64(&format!("{}\n\njob\n86400", server.url()));
+    let millis = u64::try_from(began.as_millis()).unwrap().to_le_bytes();
+    write_table(
+        machine,
+        &format!("{}\n\njob\n86400", server.url()),
+        &millis.repeat(3),
+    );
+}
+
+fn write_table(machine: &Machine, key: &str, value: &[u8]) {
+    let tag = const_fnv1a_hash::fnv1a_hash_str_64(key);
     let mut file = vec![0; usize::try_from(tag % 4_093).unwrap() * 32];
     file.extend(tag.to_le_bytes());
-    file.extend(
-        u64::try_from(began.as_millis())
-            .unwrap()
-            .to_le_bytes()
-            .repeat(3),
-    );
+    file.extend(value);
     fs::create_dir_all(machine.path("state/redsync")).unwrap();
-    fs::write(machine.path(COPY), file).unwrap();
+    fs::write(machine.path(TABLE), file).unwrap();
 }
 
 #[test]
@@ -264,4 +274,108 @@ fn a_witness_copies_a_run_that_has_ended_although_a_replica_hangs() {
     server.command(&["FLUSHALL"]);
 
     once(&witness, CADENCES[0], &["--at-most-once"]).stderr_has("remembers");
+}
+
+fn files_of(machine: &Machine) -> Vec<PathBuf> {
+    let entries = |path| {
+        fs::read_dir(path)
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+    };
+    entries(machine.path(FILES)).flat_map(entries).collect()
+}
+
+#[test]
+fn a_new_file_removes_the_expired_ones_beside_it_and_no_other() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    pay(&machine, CADENCES[0]);
+    let own = files_of(&machine).remove(0);
+    let (_, expiry) = JobFile::new(&own).read().unwrap();
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap();
+    assert!((now + secs(86_000)..now + secs(87_000)).contains(&expiry));
+    for (name, expiry) in [("over", now - secs(60)), ("live", now + secs(600))] {
+        JobFile::new(own.with_file_name(name))
+            .write([7; 48], expiry)
+            .unwrap();
+    }
+
+    fs::remove_file(&own).unwrap();
+    once(&machine, CADENCES[0], &["--at-most-once"]).stdout_is("");
+
+    let mut left = files_of(&machine);
+    left.sort();
+    assert_eq!(left, [own.clone(), own.with_file_name("live")]);
+}
+
+#[test]
+fn a_call_and_doctor_report_a_record_that_cannot_be_written() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    machine.redsync(["run", "other", "true"]).exits(0);
+    fs::write(machine.path(FILES), "").unwrap();
+
+    let call = once(&machine, CADENCES[0], &["-q"]);
+
+    call.stdout_is("ran\n");
+    call.stderr_has("local record was not stored");
+    machine.redsync(["doctor", "--json"]).stdout_has("no_copy");
+}
+
+#[test]
+fn a_pause_in_the_table_of_an_earlier_version_counts_until_it_is_resumed() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let mut order = Order::default();
+    order.pause(std::time::UNIX_EPOCH.elapsed().unwrap(), secs(9 * 86_400));
+    let bytes = LocalRecord { run: None, order }.to_bytes();
+    let key = format!("order {}\n\njob\n86400", server.url());
+    write_table(&machine, &key, &bytes[24..]);
+    let call = || {
+        once(
+            &machine,
+            CADENCES[0],
+            &["--at-most-once", "--unknown", "run"],
+        )
+    };
+
+    call().stderr_has("remembers that it is paused");
+
+    machine.redsync(["jobs", "--resume", "job"]).exits(0);
+    call().stdout_is("ran\n");
+    server.command(&["FLUSHALL"]);
+    fs::remove_dir_all(machine.path(FILES)).unwrap();
+    call().stdout_is("ran\n");
+}
+
+#[test]
+fn quiet_skips_after_a_flush_are_reported_once_and_share_one_file() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]);
+    let call = |name| {
+        machine.redsync([
+            "once",
+            "-q",
+            "--at-most-once",
+            "--every",
+            "1d",
+            name,
+            "true",
+        ])
+    };
+    let names = ["a", "b", "c"];
+    names.into_iter().for_each(|name| call(name).exits(0));
+    server.command(&["FLUSHALL"]);
+
+    names
+        .into_iter()
+        .for_each(|name| call(name).stderr_has("remembers"));
+
+    call("a").stderr_is("");
+    assert_eq!(
+        fs::read_dir(machine.path("state/redsync/risks"))
+            .unwrap()
+            .count(),
+        1
+    );
 }
