@@ -310,8 +310,9 @@ impl Timeline {
     /// Returns [`Summary::due`], if `last` is the latest time that needs no further start.
     fn first_without_success(&self, last: ScheduledTime) -> u64 {
         let next = self.first_to_run_after(last);
+        let is_next_called_off = next > last.until;
         let is_called_off =
-            self.is_paused() || next > last.until || self.status(last) == Status::Skipped;
+            self.is_paused() || is_next_called_off || self.status(last) == Status::Skipped;
         let first = match self.alarming_failure() {
             _ if self.history.future_record().is_some() => 0,
             Some(failure) => self.first_failed_time(failure),
@@ -341,6 +342,7 @@ impl Timeline {
         if success.schedule == failure.schedule && success.time != failure.time {
             success.until
         } else {
+            // The time that has succeeded was retried, or the schedule has changed, so its `until` does not apply.
             success.time
         }
     }
@@ -503,6 +505,7 @@ impl Timeline {
     /// | --- | --- | --- |
     /// | that it has succeeded | `time` | recorded |
     /// | that it has started at most once, or was called off | `time` | unknown |
+    /// | that its call was refused as in doubt | the previous time | unknown |
     /// | only that it was to run, at most once | the previous time | unknown |
     /// | only that it was to run | the previous time | due |
     pub fn lost_runs(
@@ -523,8 +526,10 @@ impl Timeline {
         let register = |after, lost| Some(Registration { after, lost });
 
         // The record of a job that runs at most once precedes the work, so it shows no success.
-        let last_run = self.local.run.map(|run| run.began.as_secs());
-        let has_run = last_run >= Some(time.time);
+        let has_run = self
+            .local
+            .run
+            .is_some_and(|run| run.began.as_secs() >= time.time);
         if matches!(seen, Some(Status::Succeeded | Status::Recorded)) || has_run && !at_most_once {
             return register(time, Some(LostRuns::Succeeded));
         }
@@ -542,28 +547,38 @@ impl Timeline {
             return register(time, unknown);
         }
 
-        let was_to_run = match seen {
-            Some(status) => status != Status::Skipped,
-            // The machine remembers an earlier run, and the nodes have none.
-            None => last_run.is_some() && history.last_attempt().is_none(),
-        };
+        // SAFETY RULE (protocol §12): another machine may have run it, so a payment waits for a retry.
         let was_refused = seen == Some(Status::Unknown);
-        let do_nodes_expect_it = self.is_expected(time);
-        // An order prolongs the registration, so an eviction may have taken all attempts and left that.
-        let may_have_lost_attempts = seen.is_none()
-            && do_nodes_expect_it
-            && history.last_attempt().is_none()
-            && self.stored != Order::default();
-        if was_refused
-            || at_most_once && (may_have_lost_attempts || was_to_run && !do_nodes_expect_it)
+        let has_lost_runs = self.has_lost_runs(time, seen);
+        if was_refused || at_most_once && (has_lost_runs || self.may_have_lost_attempts(time, seen))
         {
-            // SAFETY RULE (protocol §12): another machine may have run it, so the loop waits for a retry.
             register(self.previous(time)?, unknown)
-        } else if was_to_run && !do_nodes_expect_it {
+        } else if has_lost_runs {
             register(self.previous(time)?, None)
         } else {
             None
         }
+    }
+
+    /// Returns true if the machine knows that `time` was to run, and the nodes no longer expect it.
+    fn has_lost_runs(&self, time: ScheduledTime, seen: Option<Status>) -> bool {
+        let was_to_run = match seen {
+            Some(status) => status != Status::Skipped,
+            // The machine remembers an earlier run, and the nodes have none.
+            None => self.local.run.is_some() && self.history.last_attempt().is_none(),
+        };
+        was_to_run && !self.is_expected(time)
+    }
+
+    /// Returns true if only a registration says that `time` is due, and the job has had an order. That prolongs the
+    /// registration, so an eviction may have taken all attempts and left it. A machine that has `seen` the time
+    /// since knows better.
+    fn may_have_lost_attempts(&self, time: ScheduledTime, seen: Option<Status>) -> bool {
+        let has_order = self.stored != Order::default();
+        seen.is_none()
+            && has_order
+            && self.history.last_attempt().is_none()
+            && self.is_expected(time)
     }
 
     fn previous(&self, time: ScheduledTime) -> Option<ScheduledTime> {

@@ -220,12 +220,13 @@ impl Redsync {
         holder: &Holder,
     ) -> Result<(), Error> {
         let removed = Entry::parse(holder.clone()).map(|record| record.scheduled);
-        let job = match (Period::job_of(name), ScheduledTime::job_of(name), removed) {
-            _ if holder.renews() == Some(true) || EntryKind::job_of(name).is_some() => {
-                return Ok(());
-            }
-            (Some((job, _, true)), ..) | (None, Some(job), Some(_)) => job,
-            _ => return Ok(()),
+        let is_lock_or_entry = holder.renews() == Some(true) || EntryKind::job_of(name).is_some();
+        let job = match Period::job_of(name) {
+            Some((job, _, is_run_record)) => is_run_record.then_some(job),
+            None => removed.and(ScheduledTime::job_of(name)),
+        };
+        let (Some(job), false) = (job, is_lock_or_entry) else {
+            return Ok(());
         };
         let store = JobStore::for_operator(&self.engine, job)?;
         let mut records = match removed {
@@ -377,7 +378,8 @@ impl<'a> Controlled<'a> {
     /// machine may have missed a resumption.
     fn add_local_record(&mut self, local: LocalStore) {
         let history = &self.snapshot.history;
-        // This matters only on loopback, where no other job becomes unknown.
+        // On loopback, the local record counts only for a job that runs at most once. Only such a job becomes
+        // unknown there, so that state identifies one.
         let is_at_most_once = history.start.as_ref().is_some_and(Entry::is_at_most_once)
             || self.timeline().summary().is_some_and(|it| it.is_unknown);
         let remembered = local.load();

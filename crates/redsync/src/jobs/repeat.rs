@@ -305,7 +305,7 @@ impl RepeatLoop {
         let retry = if order.retries(time) {
             order.retried()
         } else {
-            0
+            NO_RETRY
         };
         let must_call = timeline.is_open(time) && !round.is_closed_for(retry);
         let has_run = match status {
@@ -396,7 +396,7 @@ impl RepeatLoop {
                 ..
             } = error
             {
-                round.close(0);
+                round.close(NO_RETRY);
                 return Ok(None);
             }
             if self.job.wall_clock() + backoff >= Duration::from_secs(round.time.until) {
@@ -439,13 +439,13 @@ impl RepeatLoop {
             }
             // A record proves a success, unless it precedes the work.
             Err(SkipReason::Ran(_)) if !self.job.at_most_once => {
-                round.close(0);
+                round.close(NO_RETRY);
                 round.seen = Some(Status::Succeeded);
                 self.set_gauge(round.time.until);
             }
             Err(reason) => {
                 if let SkipReason::InDoubt = reason {
-                    round.close(0);
+                    round.close(NO_RETRY);
                 }
                 // Only for the gauge. If the time is due again already, the next read finds that.
                 let mut copy = *round;
@@ -549,6 +549,9 @@ async fn unless<T>(
 
 /// How long after a shutdown a stop still ends the loop without an error.
 const STOP_GRACE: Duration = Duration::from_millis(500);
+
+/// Lower than the number of any retry.
+const NO_RETRY: u64 = 0;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 

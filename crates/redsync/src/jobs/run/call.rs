@@ -30,7 +30,7 @@ pub(in crate::jobs) struct Call {
     /// for its next time.
     pub(super) is_off_day: bool,
     /// True if a flush or an eviction raises no doubt, because it is another day, and the job may be new.
-    pub(super) is_spared: bool,
+    pub(super) skips_loss_check: bool,
 }
 
 impl Call {
@@ -40,7 +40,7 @@ impl Call {
         let is_off_day = is_off_day && job.runs_if_unknown != Some(true);
         Ok(Self {
             is_off_day,
-            is_spared: is_off_day,
+            skips_loss_check: is_off_day,
             ..Self::for_run(Arc::new(job.clone()), run)?
         })
     }
@@ -76,7 +76,7 @@ impl Call {
             },
             config: Arc::new(config),
             is_off_day: false,
-            is_spared: false,
+            skips_loss_check: false,
         })
     }
 
@@ -84,7 +84,7 @@ impl Call {
     pub(super) fn renewed(&self) -> Result<Self, Error> {
         Ok(Self {
             is_off_day: self.is_off_day,
-            is_spared: self.is_spared,
+            skips_loss_check: self.skips_loss_check,
             ..Self::for_run(Arc::clone(&self.job), self.run)?
         })
     }

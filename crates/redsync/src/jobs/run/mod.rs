@@ -245,23 +245,21 @@ impl Call {
             result = self.query_once(None).await;
         }
 
-        if let Err(Undecided {
-            cause: Cause::Doubt(wait),
-            ..
-        }) = result
+        if let Err(Undecided { cause, .. }) = result
+            && cause.is_doubt()
         {
-            if let Some(end) = wait.and_then(|wait| self.end_of_doubt(wait)) {
+            if let Cause::DoubtFor(wait) = cause
+                && let Some(end) = self.end_of_doubt(wait)
+            {
                 // The call counts as arriving then, so it finds the job due even if a record was lost.
                 (arrival.at, arrival.has_waited_out_doubt) = (end, true);
             } else if self.within_limit(self.is_idle()).await == Some(true) {
                 // No holder is about to record a run, but one may have done so since the first query.
                 result = self.query_once(None).await;
-                if let Err(Undecided {
-                    error,
-                    cause: Cause::Doubt(_),
-                }) = result
+                if let Err(undecided) = &result
+                    && undecided.cause.is_doubt()
                 {
-                    return Err(self.refuse(error).await);
+                    return Err(self.refuse(undecided.error.clone()).await);
                 }
             }
         }
@@ -493,10 +491,15 @@ impl JobCall {
     }
 
     async fn read_again(&mut self) -> Step<Arc<Finding>> {
-        let finding = match self.query_under_lock().await? {
-            Ok(finding) if self.call.is_off_day => finding,
-            step => return Ok(step),
-        };
+        match self.query_under_lock().await? {
+            Ok(finding) if self.call.is_off_day => self.check_off_day(finding).await,
+            step => Ok(step),
+        }
+    }
+
+    /// Decides a call that has found a job with `L` or `#` due, on another day than its own. A new job waits for its
+    /// day. One that the nodes know makes up its last time.
+    async fn check_off_day(&mut self, finding: Arc<Finding>) -> Step<Arc<Finding>> {
         let (call, Run::Scheduled(time)) = (&self.call, self.call.run) else {
             return Ok(Ok(finding));
         };
@@ -521,7 +524,7 @@ impl JobCall {
 
         // If the entries say that the time has started or is unknown, its record may have been dropped after all.
         if call.job.at_most_once && call.timeline(&snapshot).status(time) != Status::Due {
-            self.call.is_spared = false;
+            self.call.skips_loss_check = false;
             return self.query_under_lock().await;
         }
         Ok(Ok(finding))

@@ -50,9 +50,16 @@ pub(super) enum Cause {
     Outage,
     /// The nodes' clocks accept a run of the scheduled time only after this long.
     ClocksBehind(Duration),
-    /// The nodes may have lost the record. With a period, the job is due in any case after this long. The doubt
-    /// about a scheduled time never ends.
-    Doubt(Option<Duration>),
+    /// The nodes may have lost the record of a job with a period, which is due in any case after this long.
+    DoubtFor(Duration),
+    /// The nodes may have lost the record of a scheduled time.
+    EndlessDoubt,
+}
+
+impl Cause {
+    pub(super) const fn is_doubt(self) -> bool {
+        matches!(self, Self::DoubtFor(_) | Self::EndlessDoubt)
+    }
 }
 
 /// What the options make of a job that is in doubt.
@@ -93,7 +100,7 @@ impl Call {
             match Box::pin(self.ask_nodes(arrival)).await {
                 Ok(finding) => Ok(Ok(finding)),
                 Err(Undecided { error, cause }) => match cause {
-                    Cause::Doubt(None) => Ok(Err(error)),
+                    Cause::EndlessDoubt => Ok(Err(error)),
                     _ => Err(error),
                 },
             }
@@ -137,7 +144,7 @@ impl Call {
         let replies = engine.ask_all(RequestKind::Look, self.query_timeout(), |node| {
             let (store, mut query) = (self.store.clone(), query.clone());
             // The node is not asked for its losses if the answer would change nothing.
-            query.at_most_once &= job.runs_if_unknown != Some(true) && !self.is_spared;
+            query.at_most_once &= job.runs_if_unknown != Some(true) && !self.skips_loss_check;
             async move {
                 match query.run {
                     Run::Scheduled(time) => {
@@ -217,8 +224,11 @@ impl Call {
         let is_presumed_due = JobVote::is_presumed_due(&votes, quorum);
 
         let wait = JobVote::wait_for_majority(&votes, quorum);
+        if wait.is_none() {
+            // Too few nodes have voted, so no option applies.
+            return Err(self.undecided(decision, answers, errors, None));
+        }
         match (self.run, self.job.runs_if_unknown) {
-            _ if wait.is_none() => {}
             // A new period has begun, so the option is not needed.
             (Run::Periodic(_), _) if is_presumed_due => return Ok(InDoubt::Run(Guess::NewPeriod)),
             (_, Some(true)) => return Ok(InDoubt::Run(Guess::RunIfUnknown)),
@@ -272,8 +282,8 @@ impl Call {
             doubt,
             missing.checked_sub(1).and_then(|index| behind.get(index)),
         ) {
-            (Some(Duration::MAX), _) => Cause::Doubt(None),
-            (Some(wait), _) => Cause::Doubt(Some(wait)),
+            (Some(Duration::MAX), _) => Cause::EndlessDoubt,
+            (Some(wait), _) => Cause::DoubtFor(wait),
             (None, Some(by)) => Cause::ClocksBehind(*by),
             (None, None) => Cause::Outage,
         };

@@ -35,9 +35,9 @@ impl PeriodicQuery {
     ///
     /// | the restart guard | the job is in doubt | it runs with a warning |
     /// | --- | --- | --- |
-    /// | is on | after a restart or a promotion | |
+    /// | is on | after a restart or a promotion | never |
     /// | has its default, on a single server | after an empty start, if it `avoids_doubt` | otherwise, after a restart or a promotion |
-    /// | is off | | |
+    /// | is off | never | never |
     pub(in crate::jobs) async fn ask(
         self,
         node: &dyn Node,
@@ -258,6 +258,7 @@ impl ListedRuns {
         if wait(self.is_called).is_zero() {
             Duration::ZERO
         } else {
+            // If it is called meanwhile, it must wait for its whole period.
             wait(true)
         }
     }
