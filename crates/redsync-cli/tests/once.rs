@@ -345,3 +345,18 @@ fn a_pipe_is_refused_if_no_shell_would_notice_its_failure() {
     refused.stderr_has("install bash");
     once("false || echo b").stdout_is("b\n");
 }
+
+#[test]
+fn a_text_with_a_pipe_stops_and_prints_as_under_sh() {
+    let machine = Machine::new();
+    let texts = [
+        ". ./missing; echo on | cat",
+        "echo -n 'a\\tb' {c,d} | cat",
+        "set -e; x=$(false; echo on); echo $x | cat",
+    ];
+    for (name, text) in ["a", "b", "c"].into_iter().zip(texts) {
+        let plain = machine.redsync(["run", name, "-c", text]);
+        let strict = machine.redsync(["once", "--every", "1h", name, "-c", text]);
+        assert_eq!(strict.stdout, plain.stdout, "{text}");
+    }
+}

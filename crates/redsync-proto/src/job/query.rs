@@ -225,7 +225,7 @@ impl JobQuery {
         // A retry says that an operator has looked.
         if !timeline.order().retries(time) {
             for (vote, reading) in decision.votes.iter_mut().zip(readings) {
-                if vote.is_some() && reading.may_have_dropped_record() {
+                if vote.is_some() && reading.may_have_dropped_record(time) {
                     *vote = Some(JobVote::Unknown {
                         wait: Duration::MAX,
                     });
@@ -265,16 +265,19 @@ impl JobQuery {
 }
 
 impl Reading {
-    /// A flush leaves no record at all. An eviction may take a single key, but a ledger that has an earlier record
+    /// A flush leaves no record at all, and no order from before the `time`. An eviction may take a single key, but a ledger that has an earlier record
     /// would have a later one too.
-    fn may_have_dropped_record(&self) -> bool {
+    fn may_have_dropped_record(&self, time: ScheduledTime) -> bool {
         let Losses {
             was_flushed,
             has_evicted,
             is_sharded,
         } = self.losses;
         let has_ledger = !is_sharded && self.records.iter().any(|record| record.is_in_ledger);
-        was_flushed && self.records.is_empty() || has_evicted && !has_ledger
+        let before = Duration::from_secs(time.time).saturating_sub(ScheduledTime::TOLERANCE);
+        let has_earlier_order =
+            self.order.number > 0 && Duration::from_millis(self.order.number) < before;
+        was_flushed && self.records.is_empty() && !has_earlier_order || has_evicted && !has_ledger
     }
 
     /// Returns the latest of the node's records that `order` leaves valid.
@@ -399,6 +402,16 @@ mod tests {
             Some(night(10).time),
         );
         assert!(pays(500, true, retry, &flushed));
+    }
+
+    #[test]
+    fn an_order_from_before_the_time_shows_that_no_flush_has_come_since() {
+        let pays_after = |given: u64| {
+            let mut order = Order::default();
+            order.resume(Duration::from_secs(given), None);
+            pays(900, false, order, &[(FLUSHED, &[])])
+        };
+        assert!(pays_after(night(9).time) && !pays_after(night(10).time + 600));
     }
 
     #[test]

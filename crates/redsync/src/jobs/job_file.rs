@@ -76,7 +76,7 @@ impl JobFile {
     ///
     /// # Errors
     ///
-    /// If the file or its directory cannot be written. The old content then stays.
+    /// If the file cannot be written.
     pub fn write(&self, record: [u8; 48], expiry: Duration) -> io::Result<()> {
         // A write beyond `ulimit -f` would kill the process.
         if sys::file_size_limit().is_some_and(|limit| limit < LENGTH) {
@@ -89,13 +89,21 @@ impl JobFile {
         let temporary = self
             .path
             .with_added_extension(format!("{:x}.tmp", u64::from_le_bytes(unique_bytes())));
-        let written = File::create_new(&temporary)
-            .and_then(|mut file| file.write_all(&encode(record, expiry)))
+        let content = encode(record, expiry);
+        let replaced = File::create_new(&temporary)
+            .and_then(|mut file| file.write_all(&content))
             .and_then(|()| fs::rename(&temporary, &self.path));
-        if written.is_err() {
-            _ = fs::remove_file(&temporary);
+        let Err(error) = replaced else { return Ok(()) };
+        _ = fs::remove_file(&temporary);
+
+        // A full disk has no room for a second file, but the first one has the same length.
+        if self.read().is_none() {
+            return Err(error);
         }
-        written
+        File::options()
+            .write(true)
+            .open(&self.path)?
+            .write_all(&content)
     }
 }
 

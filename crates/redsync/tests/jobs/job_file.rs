@@ -66,3 +66,15 @@ fn a_write_that_fails_warns_and_leaves_no_file() {
     );
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
 }
+
+#[test]
+fn a_file_is_overwritten_if_no_second_one_can_be_created() {
+    let directory = tempfile::tempdir().unwrap();
+    // The name of the temporary file would be too long.
+    let path = directory.path().join("j".repeat(250));
+    fs::write(&path, recorded()).unwrap();
+
+    JobFile::new(&path).store([7; 48]);
+
+    assert_eq!(JobFile::new(path).load(), [7; 48]);
+}

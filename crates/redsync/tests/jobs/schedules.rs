@@ -502,3 +502,31 @@ async fn a_month_end_payment_that_was_refused_on_its_day_stays_in_doubt_on_the_n
         assert!(job.begin().await.is_err(), "{day}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_timely_payment_that_has_split_a_free_lock_is_not_in_doubt_after_a_flush() {
+    let calendar = Calendar::new();
+    let nodes = calendar.nodes(3);
+    for node in &nodes {
+        flush(node).await;
+    }
+    nodes[2].is_down(true);
+    let rival = calendar
+        .client(&nodes[..1])
+        .mutex("job")
+        .lock()
+        .await
+        .unwrap();
+    let job = calendar
+        .client(&nodes)
+        .once_at("job", "TZ=UTC @daily")
+        .at_most_once();
+
+    let yielding = async {
+        calendar.at(0.005).await;
+        rival.unlock().await.unwrap();
+    };
+    let (turn, ()) = tokio::join!(job.begin(), yielding);
+
+    assert!(turn.unwrap().is_some());
+}

@@ -71,7 +71,7 @@ async fn try_until_limit(
             }
         };
 
-        tries.note_refusal(&error);
+        tries.note_refusal(&error, engine.quorum);
         let now = engine.clock.now();
         let is_over = deadline.is_some_and(|deadline| now >= deadline);
         if error.is_permanent() {

@@ -8,7 +8,7 @@ use crate::engine::settings::Settings;
 use crate::error::{Error, NodeError};
 use crate::events;
 use crate::lock::guard::Guard;
-use crate::protocol::{Instant, LockName, RequestTimeout};
+use crate::protocol::{Instant, LockName, Quorum, RequestTimeout};
 use crate::wait::WaitLimit;
 
 /// Logs each reason for a long wait once.
@@ -96,20 +96,23 @@ pub(crate) fn correct_deadline_error(engine: &Engine, settings: &Settings, error
 #[derive(Default)]
 pub(crate) struct Tries {
     pub(crate) count: u32,
+    /// True if another client had the lock.
     pub(super) has_met_holder: bool,
+    /// True if another client had at least one lease. Callers that arrive together can split a free lock like that.
+    has_met_rival: bool,
 }
 
 impl Tries {
-    /// Notes whether another client had the lock. Several tokens show only that callers have split a free one.
     #[cold]
-    pub(super) fn note_refusal(&mut self, refusal: &Error) {
-        let mut tokens = refusal.nodes().iter().filter_map(|node| match node {
+    pub(super) fn note_refusal(&mut self, refusal: &Error, quorum: Quorum) {
+        let tokens = refusal.nodes().iter().filter_map(|node| match node {
             NodeError::Taken { holder, .. } => Some(holder.token()),
             _ => None,
         });
-        if let Some(first) = tokens.next() {
-            self.has_met_holder |= tokens.all(|token| token == first);
-        }
+        let leases_of = |token| tokens.clone().filter(|other| *other == token).count();
+        let most = tokens.clone().map(leases_of).max().unwrap_or(0);
+        self.has_met_holder |= most >= quorum.majority();
+        self.has_met_rival |= most > 0;
     }
 }
 
@@ -147,7 +150,10 @@ impl Acquiring {
             Err(error) => events::not_acquired(&self.name, self.tries.count, self.waited(), error),
         }
         locked.map(|mut guard| {
-            guard.has_waited = self.tries.has_met_holder;
+            // A refusal may show only a part of a holder's leases. A split is over within one request's timeout.
+            let has_outlasted_split = || self.waited() > guard.state.config.timing.timeout;
+            guard.has_waited =
+                self.tries.has_met_holder || self.tries.has_met_rival && has_outlasted_split();
             guard.given_to_caller()
         })
     }
