@@ -3,7 +3,7 @@
 //!
 //! A job's last run is in one [`JobFile`]. Its pause or skip, if it ever had one, is in a second file, whose name does
 //! not depend on the job's period, because an operator may not know that. The files are spread over 64 directories.
-//! Each new file removes the expired ones of its directory, so the cleanup keeps pace with the growth.
+//! Each new file removes expired ones from its directory, so the cleanup keeps pace with the growth.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -200,12 +200,12 @@ impl JobMemory for JobFiles {
 
 /// Removes the files in `directory` that had expired by `now`, and those that are damaged and no longer being written.
 fn remove_expired(directory: &Path, now: Duration) {
-    for path in fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|it| it.path())
-    {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let mut paths: Vec<_> = entries.map(|entry| entry.path()).collect();
+    let start = usize::try_from(now_in_millis()).unwrap_or(0) % paths.len().max(1);
+    paths.rotate_left(start);
+
+    for path in paths.into_iter().take(FILES_PER_CLEANUP) {
         let is_expired = match JobFile::new(&path).read() {
             Some((_, expiry)) => expiry < now,
             None => {
@@ -233,6 +233,9 @@ pub(crate) fn try_to_write() -> io::Result<()> {
 }
 
 const DIRECTORIES: u64 = 64;
+
+/// How many files one call reads, from a place that differs each time. More would delay it.
+const FILES_PER_CLEANUP: usize = 32;
 
 /// What stands for the interval of an unknown schedule. It is also the longest period.
 const LONGEST_GAP: Duration = Duration::from_hours(1000 * 24);
