@@ -29,7 +29,7 @@ pub struct Attempt {
     pub(crate) guess: Option<Guess>,
     pub(crate) missed: Option<Duration>,
     /// `None` for a job with a period, which stores no outcome.
-    pub(in crate::jobs) log: Option<AttemptLog>,
+    pub(crate) log: Option<AttemptLog>,
     /// With `at_most_once`, the record that was written before the work.
     pub(super) early: Option<Arc<EarlyRecord>>,
 }
@@ -140,7 +140,7 @@ impl Attempt {
 
     /// Returns the number of the last retry that preceded this attempt.
     #[cfg(feature = "schedule")]
-    pub(in crate::jobs) fn retried(&self) -> u64 {
+    pub(crate) fn retried(&self) -> u64 {
         self.finding.decision.stored.retried()
     }
 }
@@ -268,6 +268,6 @@ impl Attempt {
 }
 
 /// Returns the reason that is stored for an attempt whose lock was lost.
-pub(in crate::jobs) fn loss_reason(lost: &Lost) -> String {
+pub(crate) fn loss_reason(lost: &Lost) -> String {
     format!("its lock was lost: {}", lost.reason.text())
 }

@@ -18,10 +18,10 @@ use crate::wait::TryLimit;
 
 /// One call of a job.
 #[derive(Clone, Debug)]
-pub(in crate::jobs) struct Call {
-    pub(in crate::jobs) job: Arc<Once>,
-    pub(in crate::jobs) run: Run,
-    pub(in crate::jobs) store: JobStore,
+pub(crate) struct Call {
+    pub(crate) job: Arc<Once>,
+    pub(crate) run: Run,
+    pub(crate) store: JobStore,
     /// The job's settings, with a token that was drawn for this value.
     pub(super) config: Arc<AttemptConfig>,
     /// The limit for queries. It never cuts the write of a run record short.
@@ -35,7 +35,7 @@ pub(in crate::jobs) struct Call {
 
 impl Call {
     /// Creates a call that arrives now.
-    pub(in crate::jobs) fn new(job: &Once) -> Result<Self, Error> {
+    pub(crate) fn new(job: &Once) -> Result<Self, Error> {
         let (run, is_off_day) = job.run_at(job.wall_clock())?;
         let is_off_day = is_off_day && job.runs_if_unknown != Some(true);
         Ok(Self {
@@ -45,7 +45,7 @@ impl Call {
         })
     }
 
-    pub(in crate::jobs) fn for_run(job: Arc<Once>, run: Run) -> Result<Self, Error> {
+    pub(crate) fn for_run(job: Arc<Once>, run: Run) -> Result<Self, Error> {
         let engine = Arc::clone(&job.mutex.redsync.engine);
         let settings = job.lock().renew(false).settings()?;
         // A record has no fence, so the ticket is not used.
@@ -94,7 +94,7 @@ impl Call {
     }
 
     /// Returns how long until this machine's wall clock shows `time`.
-    pub(in crate::jobs) fn time_until(&self, time: u64) -> Duration {
+    pub(crate) fn time_until(&self, time: u64) -> Duration {
         Duration::from_secs(time).saturating_sub(self.job.wall_clock())
     }
 }
@@ -102,7 +102,7 @@ impl Call {
 /// # The whole job
 impl Call {
     /// Reads the job with its entries, for which a call does not usually wait.
-    pub(in crate::jobs) async fn snapshot(&self, timeout: Duration) -> Result<Snapshot, Error> {
+    pub(crate) async fn snapshot(&self, timeout: Duration) -> Result<Snapshot, Error> {
         let store = JobStore {
             timeout,
             ..self.store.clone()
@@ -116,17 +116,13 @@ impl Call {
     }
 
     /// Returns the job's timeline under this caller's schedule, with its local record.
-    pub(in crate::jobs) fn timeline(&self, snapshot: &Snapshot) -> Timeline {
+    pub(crate) fn timeline(&self, snapshot: &Snapshot) -> Timeline {
         let local = self.part_that_counts(self.job.local.load());
         snapshot.timeline_under(self.job.calendar(), local)
     }
 
     /// Stores `registration` on the nodes, and puts it into `snapshot`.
-    pub(in crate::jobs) async fn register(
-        &self,
-        registration: Registration,
-        snapshot: &mut Snapshot,
-    ) {
+    pub(crate) async fn register(&self, registration: Registration, snapshot: &mut Snapshot) {
         if let Some(LostRuns::Unknown { .. }) = registration.lost {
             events::job_is_unknown(&self.store.job);
         }

@@ -18,10 +18,10 @@ use crate::protocol::{
 
 /// How entries describe a schedule.
 #[derive(Clone, Debug, Default)]
-pub(in crate::jobs) struct ScheduleLabel {
-    pub(in crate::jobs) text: String,
+pub(crate) struct ScheduleLabel {
+    pub(crate) text: String,
     /// The caller's time zone, if the text names none.
-    pub(in crate::jobs) zone: Option<String>,
+    pub(crate) zone: Option<String>,
 }
 
 impl ScheduleLabel {
@@ -36,7 +36,7 @@ impl ScheduleLabel {
 impl JobStore {
     /// Stores `registration`, so that it lasts as if the job's next time came no sooner than `lasts_until`. Returns
     /// its entry, even if the nodes have failed.
-    pub(in crate::jobs) async fn register(
+    pub(crate) async fn register(
         &self,
         registration: Registration,
         schedule: &ScheduleLabel,
@@ -52,11 +52,7 @@ impl JobStore {
     }
 
     /// Stores the [tombstone](crate::protocol::History::tombstone) of `time` and `attempt`.
-    pub(in crate::jobs) async fn forget(
-        &self,
-        time: ScheduledTime,
-        attempt: u32,
-    ) -> Result<(), Error> {
+    pub(crate) async fn forget(&self, time: ScheduledTime, attempt: u32) -> Result<(), Error> {
         let words = format!("forgotten={attempt}");
         let tombstone = self.new_entry(EntryKind::Registration, time, words);
         self.write_entry(tombstone, |_| false).await
@@ -64,12 +60,7 @@ impl JobStore {
 
     /// Stores that the attempt of `start` had crashed when the nodes' clock showed `now`. `successor` is the
     /// attempt that has found the crash.
-    pub(in crate::jobs) async fn store_crash(
-        &self,
-        start: &Entry,
-        now: Duration,
-        successor: Option<u32>,
-    ) {
+    pub(crate) async fn store_crash(&self, start: &Entry, now: Duration, successor: Option<u32>) {
         let crashed = start.attempt().unwrap_or(0);
         let words = format!(
             "attempt={crashed} at_most_once={} crashed=true ended={} | {}",
@@ -144,18 +135,18 @@ impl JobStore {
 
 /// Writes the status of one attempt to run a scheduled time.
 #[derive(Clone, Debug)]
-pub(in crate::jobs) struct AttemptLog {
+pub(crate) struct AttemptLog {
     store: JobStore,
     /// The entry of its start. Those of its outcome have the same time and owner.
     start: NewEntry,
-    pub(in crate::jobs) id: u32,
+    pub(crate) id: u32,
     at_most_once: bool,
     began: Instant,
 }
 
 impl AttemptLog {
     /// Begins the log of an attempt that runs under the lock with `token`.
-    pub(in crate::jobs) fn new(
+    pub(crate) fn new(
         store: &JobStore,
         time: ScheduledTime,
         schedule: &ScheduleLabel,
@@ -172,14 +163,14 @@ impl AttemptLog {
     }
 
     /// Stores the start, on each node that lacks it. Returns true if a majority has it.
-    pub(in crate::jobs) async fn started(&self) -> bool {
+    pub(crate) async fn started(&self) -> bool {
         let entry = self.entry(EntryKind::Start, &self.start.words);
         let own = (Some(self.id), entry.time.time, Some(entry.since));
         let is_own = move |it: &Entry| (it.attempt(), it.scheduled.time, it.holder.since()) == own;
         self.store.write_entry(entry, is_own).await.is_ok()
     }
 
-    pub(in crate::jobs) async fn succeeded(&self) {
+    pub(crate) async fn succeeded(&self) {
         let words = format!("took={}", self.took().as_millis());
         let entry = self.entry(EntryKind::Success, &words);
         if self.store.write_entry(entry, |_| false).await.is_err() {
@@ -203,7 +194,7 @@ impl AttemptLog {
     }
 
     /// All clients can read `reason`, so it must not quote the job.
-    pub(in crate::jobs) async fn failed(&self, exit_code: Option<i32>, reason: &str) {
+    pub(crate) async fn failed(&self, exit_code: Option<i32>, reason: &str) {
         let code = exit_code.map_or_default(|code| format!(" code={code}"));
         let words = format!("took={}{code} | {reason}", self.took().as_millis());
         let mut entry = self.entry(EntryKind::Failure, &words);
@@ -211,7 +202,7 @@ impl AttemptLog {
         _ = self.store.write_entry(entry, |_| false).await;
     }
 
-    pub(in crate::jobs) fn took(&self) -> Duration {
+    pub(crate) fn took(&self) -> Duration {
         self.store.engine.clock.now().saturating_since(self.began)
     }
 

@@ -7,7 +7,7 @@ use crate::node::{Acquired, Claim, Holder, Look, Node, NodeFault, Succession, Ti
 use crate::protocol::{InvalidOption, LockName, Token};
 
 /// What a writer asks before each change to a node, with the name of its new lease. An error stops the write.
-pub(in crate::jobs) type Permit<'a> = &'a (dyn Fn(&LockName) -> Result<(), NodeFault> + Sync);
+pub(crate) type Permit<'a> = &'a (dyn Fn(&LockName) -> Result<(), NodeFault> + Sync);
 
 /// Allows each change.
 pub(super) const ALWAYS: Permit<'static> = &|_| Ok(());

@@ -15,14 +15,14 @@ use crate::protocol::{Expiry, LockName, Order, OwnerLabel, Payload, median, toke
 
 /// A job's order, with what its leases say besides.
 #[derive(Clone, Debug, Default)]
-pub(in crate::jobs) struct StoredOrder {
-    pub(in crate::jobs) order: Order,
+pub(crate) struct StoredOrder {
+    pub(crate) order: Order,
     /// The owner of the lease that has the order's pause.
-    pub(in crate::jobs) paused_by: Option<String>,
+    pub(crate) paused_by: Option<String>,
     /// How long its leases last.
     time_left: Duration,
     /// True if a node does not let this user read it.
-    pub(in crate::jobs) is_denied: bool,
+    pub(crate) is_denied: bool,
 }
 
 impl StoredOrder {
@@ -58,7 +58,7 @@ impl StoredOrder {
         }
     }
 
-    pub(in crate::jobs) fn merged(all: impl IntoIterator<Item = Self>) -> Self {
+    pub(crate) fn merged(all: impl IntoIterator<Item = Self>) -> Self {
         let pause = |it: &Self| it.order.pause.map(|pause| pause.number);
         all.into_iter().fold(Self::default(), |one, other| Self {
             order: one.order.merge(other.order),
@@ -73,7 +73,7 @@ impl StoredOrder {
     }
 
     /// Voids the run record of `holder`. The order must then last for as long as that record does.
-    pub(in crate::jobs) fn void(&mut self, now: Duration, holder: &Holder) {
+    pub(crate) fn void(&mut self, now: Duration, holder: &Holder) {
         self.order.remove(now, token_id(holder.token()));
         self.time_left = self.time_left.max(time_left(holder));
     }
@@ -81,7 +81,7 @@ impl StoredOrder {
 
 impl JobStore {
     /// Returns the order that a majority of nodes has, and their clock.
-    pub(in crate::jobs) async fn read_order(&self) -> Result<(StoredOrder, Duration), Error> {
+    pub(crate) async fn read_order(&self) -> Result<(StoredOrder, Duration), Error> {
         let names = self.order_names()?;
         let replies = self
             .engine
@@ -98,7 +98,7 @@ impl JobStore {
 
     /// Merges `new` into the order on a majority. It lasts for `gap` and 30 days after the last time that it calls
     /// off. `now` is the nodes' clock.
-    pub(in crate::jobs) async fn write_order(
+    pub(crate) async fn write_order(
         &self,
         mut new: StoredOrder,
         now: Duration,

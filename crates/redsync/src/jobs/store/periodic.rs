@@ -20,14 +20,14 @@ use crate::sync::join_all;
 
 /// The query of a call, for one node.
 #[derive(Clone, Copy)]
-pub(in crate::jobs) struct PeriodicQuery {
-    pub(in crate::jobs) period: Period,
+pub(crate) struct PeriodicQuery {
+    pub(crate) period: Period,
     /// How long ago the caller arrived.
-    pub(in crate::jobs) waited: Duration,
+    pub(crate) waited: Duration,
     /// How the job's lock treats a server that has restarted.
-    pub(in crate::jobs) rule: PauseRule,
+    pub(crate) rule: PauseRule,
     /// True if the job would rather not run than run twice.
-    pub(in crate::jobs) avoids_doubt: bool,
+    pub(crate) avoids_doubt: bool,
 }
 
 impl PeriodicQuery {
@@ -38,7 +38,7 @@ impl PeriodicQuery {
     /// | is on | after a restart or a promotion | never |
     /// | has its default, on a single server | after an empty start, if it `avoids_doubt` | otherwise, after a restart or a promotion |
     /// | is off | never | never |
-    pub(in crate::jobs) async fn ask(
+    pub(crate) async fn ask(
         self,
         node: &dyn Node,
         store: &JobStore,
@@ -184,11 +184,7 @@ pub(super) async fn write(
 
 impl JobStore {
     /// Stores that a caller has skipped the job.
-    pub(in crate::jobs) async fn record_call(
-        &self,
-        period: Period,
-        timeout: Duration,
-    ) -> Result<(), Error> {
+    pub(crate) async fn record_call(&self, period: Period, timeout: Duration) -> Result<(), Error> {
         // All callers renew the same lease, so they share one token.
         let (name, token) = (period.call_of(&self.job)?, Token::from_text("@callers")?);
         let claim = Claim::new(name, token, Expiry::new(period.silence())?).for_record();
@@ -199,7 +195,7 @@ impl JobStore {
     }
 
     /// Returns how long ago the holder of the job's lock requested it, according to the first node that replies.
-    pub(in crate::jobs) async fn holder_age(&self, timeout: Duration) -> Option<Duration> {
+    pub(crate) async fn holder_age(&self, timeout: Duration) -> Option<Duration> {
         let engine = &self.engine;
         let mut replies = engine.inspect(&self.job, engine.all_nodes(), timeout);
         let look = loop {
@@ -216,15 +212,15 @@ impl JobStore {
 
 /// The records of a job whose period the reader does not know, as a scan has found them.
 #[derive(Default)]
-pub(in crate::jobs) struct ListedRuns {
+pub(crate) struct ListedRuns {
     /// The period and the holder of each run record.
-    pub(in crate::jobs) records: Vec<(Period, Holder)>,
+    pub(crate) records: Vec<(Period, Holder)>,
     is_called: bool,
 }
 
 impl ListedRuns {
     /// Returns the records of `job` that were written after `since`, in milliseconds since 1970.
-    pub(in crate::jobs) fn in_listing(listing: &Listing, job: &LockName, since: u64) -> Self {
+    pub(crate) fn in_listing(listing: &Listing, job: &LockName, since: u64) -> Self {
         let mut runs = Self::default();
         for lock in &listing.locks {
             match Period::job_of(&lock.name) {
@@ -241,12 +237,12 @@ impl ListedRuns {
     }
 
     /// Returns the longest period that the job has a record for.
-    pub(in crate::jobs) fn period(&self) -> Option<Duration> {
+    pub(crate) fn period(&self) -> Option<Duration> {
         self.records.iter().map(|(period, _)| period.length()).max()
     }
 
     /// Returns how long until the job is due at the latest, and zero if it is due now.
-    pub(in crate::jobs) fn due_in(&self, order: &Order) -> Duration {
+    pub(crate) fn due_in(&self, order: &Order) -> Duration {
         let wait = |is_called| {
             let waits = self.records.iter().filter_map(|(period, holder)| {
                 let is_void = order.voids(crate::protocol::token_id(holder.token()));
@@ -307,6 +303,6 @@ fn last_run<'a>(reading: &'a Reading, order: &Order) -> Option<(&'a RunRecord, D
     Some((record, reading.clock - record.began(reading.clock)))
 }
 
-pub(in crate::jobs) fn micros(clock: Duration) -> u64 {
+pub(crate) fn micros(clock: Duration) -> u64 {
     u64::try_from(clock.as_micros()).unwrap_or(u64::MAX)
 }

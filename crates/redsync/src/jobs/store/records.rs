@@ -14,23 +14,23 @@ use crate::protocol::{LockName, Order, Run, Token, token_id};
 
 /// A run record on its way to the nodes.
 #[derive(Clone)]
-pub(in crate::jobs) struct NewRecord {
-    pub(in crate::jobs) job: LockName,
-    pub(in crate::jobs) run: Run,
-    pub(in crate::jobs) at_most_once: bool,
+pub(crate) struct NewRecord {
+    pub(crate) job: LockName,
+    pub(crate) run: Run,
+    pub(crate) at_most_once: bool,
     /// True if the work starts only after this write.
-    pub(in crate::jobs) precedes_work: bool,
+    pub(crate) precedes_work: bool,
     /// Its token. The name and the expiry depend on the node, and are set for each write.
-    pub(in crate::jobs) claim: Claim,
+    pub(crate) claim: Claim,
     /// How long ago its run began.
-    pub(in crate::jobs) ago: Duration,
+    pub(crate) ago: Duration,
     /// Says which of the nodes' records are void.
-    pub(in crate::jobs) order: Order,
+    pub(crate) order: Order,
 }
 
 impl NewRecord {
     /// Writes it to one node, and returns its name there.
-    pub(in crate::jobs) async fn write_to(
+    pub(crate) async fn write_to(
         self,
         node: &dyn Node,
         permit: Option<Permit<'_>>,
@@ -44,11 +44,11 @@ impl NewRecord {
 }
 
 /// A node that may have a record, and the record's name there.
-pub(in crate::jobs) type SentRecord = (Arc<dyn Node>, LockName);
+pub(crate) type SentRecord = (Arc<dyn Node>, LockName);
 
 impl JobStore {
     /// Calls `write_to` for each node, and waits until a majority has returned the record's name.
-    pub(in crate::jobs) async fn write_record<W>(
+    pub(crate) async fn write_record<W>(
         &self,
         timeout: Duration,
         patience: Option<Patience>,
@@ -80,14 +80,14 @@ impl JobStore {
 
     /// Queues the removal of a record right behind its write, which was `sent` `age` ago. A server that hangs then
     /// applies both, even if this process has ended.
-    pub(in crate::jobs) fn recall_record(sent: &[SentRecord], token: &Token, age: Duration) {
+    pub(crate) fn recall_record(sent: &[SentRecord], token: &Token, age: Duration) {
         for (node, name) in sent {
             node.recall(name, token, Succession::HandOver, age);
         }
     }
 
     /// Removes the record with `token` wherever it was `sent`. Fails unless each of these nodes confirms that.
-    pub(in crate::jobs) async fn remove_record(
+    pub(crate) async fn remove_record(
         &self,
         sent: &[SentRecord],
         token: &Token,
@@ -123,12 +123,7 @@ impl JobStore {
 
     /// Returns true if, on a majority, the job's lock is free and the record with this `name` and `id` is still
     /// there. Its run has then ended, so nobody will remove it.
-    pub(in crate::jobs) async fn has_ended(
-        &self,
-        name: &LockName,
-        id: u32,
-        timeout: Duration,
-    ) -> bool {
+    pub(crate) async fn has_ended(&self, name: &LockName, id: u32, timeout: Duration) -> bool {
         let mut replies = self.engine.ask_all(RequestKind::Look, timeout, |node| {
             let (job, name) = (self.job.clone(), name.clone());
             async move {
@@ -160,7 +155,7 @@ pub(super) fn recorded_by_another() -> NodeFault {
 }
 
 /// Makes `error` say that it is about a run's record, and not about the job's lock.
-pub(in crate::jobs) fn about_record(mut error: Error) -> Error {
+pub(crate) fn about_record(mut error: Error) -> Error {
     if let Error::NoQuorum {
         is_about_record, ..
     } = &mut error

@@ -17,9 +17,9 @@ use crate::protocol::{Instant, LockName, Token};
 
 /// The replicas have kept up.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::jobs) struct Probe {
-    pub(in crate::jobs) ended: Instant,
-    pub(in crate::jobs) took: Duration,
+pub(crate) struct Probe {
+    pub(crate) ended: Instant,
+    pub(crate) took: Duration,
 }
 
 impl JobStore {
@@ -30,7 +30,7 @@ impl JobStore {
     /// # Errors
     ///
     /// If the replicas still lag at the `end`, or the client is shut down.
-    pub(in crate::jobs) async fn probe(
+    pub(crate) async fn probe(
         &self,
         name: &LockName,
         end: Instant,
@@ -62,7 +62,7 @@ impl JobStore {
     }
 
     /// Returns true if the replicas soon have what the nodes have now, such as the record `name`.
-    pub(in crate::jobs) async fn is_replicated(&self, name: &LockName) -> bool {
+    pub(crate) async fn is_replicated(&self, name: &LockName) -> bool {
         let probing = self.probe_once(name, SHORTEST_PROBE);
         let probed = self.engine.timeout(SHORTEST_PROBE, probing).await;
         matches!(probed, Some(Ok(())))
@@ -111,7 +111,7 @@ impl JobStore {
 ///
 /// SAFETY RULE (protocol §12): read the record again afterwards. The confirmation may come from a server that
 /// has taken over without it, or with that of another try.
-pub(in crate::jobs) async fn confirm(
+pub(crate) async fn confirm(
     node: &dyn Node,
     name: &LockName,
     token: &Token,
@@ -135,10 +135,10 @@ pub(in crate::jobs) async fn confirm(
     }
 }
 
-pub(in crate::jobs) fn lacks_replicas(error: &Error) -> bool {
+pub(crate) fn lacks_replicas(error: &Error) -> bool {
     error.nodes().iter().any(|node| node.has_code(UNREPLICATED))
 }
 
 /// Even the shortest wait leaves the replicas this long, which is a round trip to any region. A probe
 /// also counts for this long.
-pub(in crate::jobs) const SHORTEST_PROBE: Duration = Duration::from_millis(500);
+pub(crate) const SHORTEST_PROBE: Duration = Duration::from_millis(500);

@@ -19,7 +19,7 @@ use crate::protocol::{
 
 /// Answers the `query` of a call for `time`, on one node. `rule` says how the job's lock treats a server that has lost
 /// its data.
-pub(in crate::jobs) async fn query(
+pub(crate) async fn query(
     node: &dyn Node,
     store: &JobStore,
     time: ScheduledTime,
@@ -106,7 +106,7 @@ pub(super) async fn write(
 }
 
 /// Returns the records that these `inspections` of the two names show, on all nodes that have answered.
-pub(in crate::jobs) fn records_in(
+pub(crate) fn records_in(
     store: &JobStore,
     inspections: &[Inspection],
 ) -> Result<Vec<Entry>, Error> {
@@ -123,7 +123,7 @@ pub(in crate::jobs) fn records_in(
 }
 
 /// Returns the fault for a node whose `clock` is too far behind `time`.
-pub(in crate::jobs) fn clock_behind_fault(time: ScheduledTime, clock: Duration) -> NodeFault {
+pub(crate) fn clock_behind_fault(time: ScheduledTime, clock: Duration) -> NodeFault {
     let (time, clock) = (format_utc(time.time), format_utc(clock.as_secs()));
     let message = format!(
         "its clock shows {clock}, but this machine's clock says that the run for {time} is due"

@@ -18,23 +18,23 @@ use crate::sync::join_all;
 
 /// What a majority of nodes stored about a job at one moment.
 #[derive(Clone, Debug)]
-pub(in crate::jobs) struct Snapshot {
-    pub(in crate::jobs) history: History,
-    pub(in crate::jobs) stored: StoredOrder,
+pub(crate) struct Snapshot {
+    pub(crate) history: History,
+    pub(crate) stored: StoredOrder,
     /// The nodes' clock.
-    pub(in crate::jobs) clock: Duration,
+    pub(crate) clock: Duration,
     /// Why the history has no entries. A user who may not read them can still run the job.
-    pub(in crate::jobs) entries_error: Option<Error>,
+    pub(crate) entries_error: Option<Error>,
 }
 
 impl Snapshot {
     /// Fails unless the entries were read.
-    pub(in crate::jobs) fn complete(mut self) -> Result<Self, Error> {
+    pub(crate) fn complete(mut self) -> Result<Self, Error> {
         self.entries_error.take().map_or(Ok(self), Err)
     }
 
     /// Returns the job's timeline under the schedule that its entries name.
-    pub(in crate::jobs) fn timeline(&self, local: LocalRecord) -> Timeline {
+    pub(crate) fn timeline(&self, local: LocalRecord) -> Timeline {
         #[cfg(feature = "schedule")]
         let calendar = crate::jobs::schedule::Schedule::in_history(&self.history);
         #[cfg(not(feature = "schedule"))]
@@ -42,7 +42,7 @@ impl Snapshot {
         self.timeline_under(calendar, local)
     }
 
-    pub(in crate::jobs) fn timeline_under(
+    pub(crate) fn timeline_under(
         &self,
         calendar: Option<Arc<dyn Calendar>>,
         local: LocalRecord,
@@ -53,7 +53,7 @@ impl Snapshot {
 }
 
 impl JobStore {
-    pub(in crate::jobs) async fn snapshot(&self) -> Result<Snapshot, Error> {
+    pub(crate) async fn snapshot(&self) -> Result<Snapshot, Error> {
         let engine = &self.engine;
         engine.enter_runtime()?;
         let now = Duration::from_micros(engine.clock.wall_micros());
@@ -118,7 +118,7 @@ impl JobStore {
 
     /// Reads the job again, [a moment](OUTCOME_DELAY) after `first` has seemed to show a crash. An attempt stores
     /// its outcome while it releases the lock, so that may have been on its way.
-    pub(in crate::jobs) async fn confirm_crash(&self, first: &mut Snapshot) -> Result<(), Error> {
+    pub(crate) async fn confirm_crash(&self, first: &mut Snapshot) -> Result<(), Error> {
         let mut second = self.snapshot().await?.complete()?;
         if second.history.crashed_start().is_some() {
             // A frequent job may be at the end of yet another attempt, whose outcome is on its way. So judge the start
@@ -167,4 +167,4 @@ fn recency(entry: &Entry) -> impl Ord + use<> {
 }
 
 /// How long the outcome of an attempt may take to arrive after its lock is free.
-pub(in crate::jobs) const OUTCOME_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const OUTCOME_DELAY: Duration = Duration::from_secs(1);

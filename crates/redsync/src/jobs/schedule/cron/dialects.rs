@@ -34,7 +34,7 @@ pub(super) fn advice_for_systemd(words: &[&str]) -> Option<String> {
 }
 
 /// Returns both readings if the valid schedule `words` may come from Quartz, and means other weekdays there.
-pub(in crate::jobs) fn conflict_with_quartz(words: &[&str]) -> Option<Message> {
+pub(crate) fn conflict_with_quartz(words: &[&str]) -> Option<Message> {
     // A crontab has neither a `?` nor a year.
     if words.len() != 7 && !words.iter().any(|word| word.contains('?')) {
         return None;
