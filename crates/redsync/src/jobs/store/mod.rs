@@ -30,7 +30,7 @@ use crate::protocol::{LockName, OwnerLabel, Reading};
 
 /// Access to the leases of one job.
 #[derive(Clone, Debug)]
-pub(super) struct JobStore {
+pub(crate) struct JobStore {
     pub(super) engine: Arc<Engine>,
     pub(super) job: LockName,
     /// Who writes.
