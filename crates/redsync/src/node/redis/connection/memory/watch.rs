@@ -347,3 +347,6 @@ impl State {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
