@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use crate::protocol::{Holder, PauseMode, PauseRule, TimeLeft};
 use crate::sync::Mutex;
-use crate::sys::signs::Sign;
+use crate::sys::presence::PresenceSocket;
 
 /// A client that relies on a node's handshakes.
 #[derive(Clone, Debug)]
 pub(crate) struct Watch {
     /// The prefix of the client's keys.
     pub(crate) prefix: String,
-    /// A client that never pauses still shows its signs.
+    /// A client that never pauses still opens its presence sockets.
     pub(crate) mode: PauseMode,
     pub(crate) presence: Weak<Presence>,
     /// The client, and its index for this node.
@@ -102,6 +102,6 @@ impl Obstacle {
     }
 }
 
-/// The signs by which other clients on this machine see which local servers a living client has met.
+/// The sockets by which other clients on this machine see which local servers a living client has met.
 #[derive(Debug, Default)]
-pub(crate) struct Presence(pub(crate) Mutex<Vec<Arc<Sign>>>);
+pub(crate) struct Presence(pub(crate) Mutex<Vec<Arc<PresenceSocket>>>);

@@ -33,7 +33,7 @@
 //! * `connect_unix` connects to a Unix socket, or says that the system has none.
 //! * `limit_unacknowledged` closes a connection whose data the other side does not acknowledge in
 //!   time, if the system can.
-//! * [`signs`] shows a text to the processes that share this one's loopback, if the system can.
+//! * [`presence`] shows a text to the processes that share this one's loopback, if the system can.
 //!
 //! # Files of a store
 //!
@@ -60,7 +60,7 @@
     allow(dead_code, reason = "only stores have boots, processes and files")
 )]
 
-pub(crate) mod signs;
+pub(crate) mod presence;
 #[cfg(any(test, not(any(target_os = "linux", target_os = "android"))))]
 mod sliced_timer;
 #[cfg(test)]

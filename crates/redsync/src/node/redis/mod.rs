@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use self::config::address;
 use self::config::credentials::CredentialsFn;
-use self::connection::memory::confirmation::await_replicas;
+use self::connection::data_loss::confirmation::await_replicas;
 use self::dialect::client::Client;
 use self::dialect::{info, replies};
 use self::doctor::examine::{Examination, examine};
@@ -161,7 +161,7 @@ impl RedisNode {
     /// command uses this.
     #[doc(hidden)]
     pub fn keep_dates_in(find: fn() -> Option<std::path::PathBuf>) {
-        _ = connection::memory::known_dates::FILE.set(find);
+        _ = connection::data_loss::known_promotions::FILE.set(find);
     }
 
     /// Does what [`open`](Self::open) does, but `credentials` supplies the user and password in

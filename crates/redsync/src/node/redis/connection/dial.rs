@@ -16,13 +16,13 @@ use tokio::task::{AbortHandle, JoinSet};
 
 use super::addresses::{Addresses, Detour, UsedPrimary};
 use super::capabilities::Capabilities;
+use super::data_loss::epoch::{EpochSource, PrimaryEpoch};
+use super::data_loss::predecessor::Predecessors;
+use super::data_loss::watch::{Evidence, ServerWatch};
 use super::databases::follow_scripts;
 use super::flushes::Tracking;
 use super::greeting::Greeting;
 use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
-use super::memory::epoch::{EpochSource, PrimaryEpoch};
-use super::memory::predecessor::Predecessors;
-use super::memory::watch::{Evidence, ServerWatch};
 use super::open::{Connection, Preloaded};
 use super::primary::membership::Membership;
 use super::primary::sentinel::Sentinels;

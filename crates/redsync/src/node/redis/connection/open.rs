@@ -8,9 +8,9 @@ use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
 use super::capabilities::Capabilities;
-use super::memory::epoch::PrimaryEpoch;
-use super::memory::replicas::Rounds;
-use super::memory::slot_owner::OldestMarker;
+use super::data_loss::epoch::PrimaryEpoch;
+use super::data_loss::replicas::Rounds;
+use super::data_loss::slot_owner::OldestMarker;
 use super::primary::unguarded::SentinelWatch;
 use super::silence::{MissedWaits, Silence};
 use crate::clock::node::{CoarseInstant, TimerInstant};

@@ -11,8 +11,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::capabilities::Probe;
+use super::data_loss::epoch::PrimaryEpoch;
 use super::exchange::{Exchange, Executing};
-use super::memory::epoch::PrimaryEpoch;
 use super::open::Connection;
 use super::primary::sentinel::Sentinels;
 use super::silence::SecondTrip;

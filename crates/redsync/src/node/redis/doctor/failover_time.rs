@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::finding::{Finding, Severity};
 use crate::node::redis::config::address::Failover;
-use crate::node::redis::connection::memory::epoch::PrimaryEpoch;
+use crate::node::redis::connection::data_loss::epoch::PrimaryEpoch;
 use crate::node::redis::dialect::advice;
 use crate::node::redis::dialect::client::Command;
 use crate::node::redis::dialect::info::{field, is_cluster_member, replica_count};

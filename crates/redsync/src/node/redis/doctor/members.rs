@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::finding::{Finding, Severity};
-use crate::node::redis::connection::memory::epoch::parse_setting;
+use crate::node::redis::connection::data_loss::epoch::parse_setting;
 use crate::node::redis::connection::primary::discovery::query_one;
 use crate::node::redis::route::Route;
 use crate::node::redis::route::failover::Detector;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::finding::{Finding, Severity};
 use super::members::Member;
 use crate::node::redis::config::address::Failover;
-use crate::node::redis::connection::memory::epoch::PrimaryEpoch;
+use crate::node::redis::connection::data_loss::epoch::PrimaryEpoch;
 use crate::node::redis::dialect::advice;
 use crate::protocol::words::Topic;
 

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 
 use super::finding::{Finding, Severity};
 use crate::node::redis::config::address::{Address, Target};
-use crate::node::redis::connection::memory::epoch::parse_setting;
+use crate::node::redis::connection::data_loss::epoch::parse_setting;
 use crate::node::redis::connection::primary::discovery::query_one;
 use crate::node::redis::dialect::info::{field, is_cluster_member};
 use crate::node::redis::dialect::replies::last_text;

@@ -20,7 +20,7 @@ use super::hints::Hints;
 use super::release::release_lease;
 use super::takeovers::Takeovers;
 use crate::clock::node::NodeClock;
-use crate::node::redis::connection::memory::epoch::PrimaryEpoch;
+use crate::node::redis::connection::data_loss::epoch::PrimaryEpoch;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::route::Route;
 use crate::node::{Claim, Extended, IfFree, NodeFault, Purpose, Released, Succession};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::clock::node::NodeClock;
 use crate::node::Claim;
 use crate::node::redis::config::address::Address;
-use crate::node::redis::connection::memory::predecessor::Predecessor;
+use crate::node::redis::connection::data_loss::predecessor::Predecessor;
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;
 use crate::protocol::failover::Progress;
 use crate::protocol::{Instant, LockName, Token};

@@ -25,7 +25,7 @@ use crate::node::overdue::Overdue;
 use crate::node::redis::config::address::{Address, Members, Target};
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::config::lookups::Lookups;
-use crate::node::redis::connection::memory::predecessor::Predecessors;
+use crate::node::redis::connection::data_loss::predecessor::Predecessors;
 use crate::node::redis::connection::primary::discovery::{Replies, most_useful_fault};
 use crate::node::redis::connection::primary::membership::Membership;
 use crate::node::redis::connection::reconnecting::ReconnectingConnection;

@@ -29,9 +29,9 @@ use crate::node::redis::config::account::Account;
 use crate::node::redis::config::address;
 use crate::node::redis::config::credentials::CredentialsFn;
 use crate::node::redis::connection::capabilities::ProbedCapability;
+use crate::node::redis::connection::data_loss::history::ServerHistory;
+use crate::node::redis::connection::data_loss::shared_readings::UptimeReadings;
 use crate::node::redis::connection::exchange::Executing;
-use crate::node::redis::connection::memory::history::ServerHistory;
-use crate::node::redis::connection::memory::shared_readings::UptimeReadings;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::reconnecting::{
     DEMOTED, LOGGED_OUT, ReconnectingConnection, SUBSCRIBED,

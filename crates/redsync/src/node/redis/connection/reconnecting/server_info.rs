@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use super::{ReconnectingConnection, Shared};
 use crate::clock::node::{CoarseInstant, TimerInstant};
-use crate::node::redis::connection::memory::epoch::PrimaryEpoch;
-use crate::node::redis::connection::memory::watch::Evidence;
+use crate::node::redis::connection::data_loss::epoch::PrimaryEpoch;
+use crate::node::redis::connection::data_loss::watch::Evidence;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_lasting_refusal;

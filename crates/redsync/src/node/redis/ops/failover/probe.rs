@@ -3,7 +3,7 @@
 use super::NO_REPLICAS;
 use crate::node::Claim;
 use crate::node::overdue::Overdue;
-use crate::node::redis::connection::memory::predecessor::Predecessor;
+use crate::node::redis::connection::data_loss::predecessor::Predecessor;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::info::field;
 use crate::node::redis::ops::extend::plain_extension;

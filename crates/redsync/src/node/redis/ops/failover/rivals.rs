@@ -15,10 +15,10 @@ use tokio::time::timeout;
 
 use super::probe::{LeaseProbe, is_successor, read_info};
 use super::{FAILOVER, FailoverGuard, with_least_expiry};
-use crate::node::redis::connection::memory::epoch::PrimaryEpoch;
-use crate::node::redis::connection::memory::predecessor::Predecessor;
-use crate::node::redis::connection::memory::promotion::has_kept_role;
-use crate::node::redis::connection::memory::slot_owner::parse_owner;
+use crate::node::redis::connection::data_loss::epoch::PrimaryEpoch;
+use crate::node::redis::connection::data_loss::predecessor::Predecessor;
+use crate::node::redis::connection::data_loss::promotion::has_kept_role;
+use crate::node::redis::connection::data_loss::slot_owner::parse_owner;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::primary::sentinel::LEFT_WITHIN;
 use crate::node::redis::dialect::advice;

@@ -15,8 +15,8 @@ use tokio::time::timeout;
 use super::slot_records::SlotSighting;
 use super::{Cluster, slots_command};
 use crate::node::Uptime;
-use crate::node::redis::connection::memory::epoch::PrimaryEpoch;
-use crate::node::redis::connection::memory::slot_owner::{
+use crate::node::redis::connection::data_loss::epoch::PrimaryEpoch;
+use crate::node::redis::connection::data_loss::slot_owner::{
     add_hidden_promotions, oldest_marker_age, parse_owner,
 };
 use crate::node::redis::connection::open::Connection;

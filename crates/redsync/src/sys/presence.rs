@@ -1,10 +1,10 @@
 //! Shows a text to the other processes on this machine, for as long as its owner lives.
 //!
-//! On Linux, such a *sign* is the name of an abstract socket. Like a loopback address, it reaches one
-//! network namespace, and it needs no file and no permission. Other systems have no signs.
+//! On Linux, the text is the name of an abstract socket, the *presence socket*. Like a loopback address, it reaches one
+//! network namespace, and it needs no file and no permission. Other systems have none.
 #![cfg_attr(
     not(feature = "redis"),
-    allow(dead_code, reason = "only a Redis node shows signs")
+    allow(dead_code, reason = "only a Redis node opens presence sockets")
 )]
 
 use std::collections::BTreeMap;
@@ -13,25 +13,25 @@ use std::sync::{Arc, Weak};
 use crate::random;
 use crate::sync::Mutex;
 
-/// A sign, which is shown until it is dropped.
+/// A presence socket, which is open until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Sign {
+pub(crate) struct PresenceSocket {
     #[cfg(target_os = "linux")]
     _socket: std::os::unix::net::UnixDatagram,
 }
 
-impl Sign {
-    /// Returns this process's sign that begins with `text`. All its clients share one, because each needs
+impl PresenceSocket {
+    /// Returns this process's socket whose name begins with `text`. All its clients share one, because each needs
     /// a file descriptor.
     pub(crate) fn shared(text: &str) -> Option<Arc<Self>> {
-        static SHOWN: Mutex<BTreeMap<String, Weak<Sign>>> = Mutex::new(BTreeMap::new());
+        static SHOWN: Mutex<BTreeMap<String, Weak<PresenceSocket>>> = Mutex::new(BTreeMap::new());
 
         let mut shown = SHOWN.lock();
-        shown.retain(|_, sign| sign.strong_count() > 0);
+        shown.retain(|_, socket| socket.strong_count() > 0);
         shown.get(text).and_then(Weak::upgrade).or_else(|| {
-            let sign = Arc::new(Self::show(&format!("{text}{:x}", random::number::<u64>()))?);
-            shown.insert(text.to_owned(), Arc::downgrade(&sign));
-            Some(sign)
+            let socket = Arc::new(Self::show(&format!("{text}{:x}", random::number::<u64>()))?);
+            shown.insert(text.to_owned(), Arc::downgrade(&socket));
+            Some(socket)
         })
     }
 
@@ -54,7 +54,7 @@ impl Sign {
     }
 }
 
-/// Returns true if `is_wanted` accepts the text of any sign that this process can see.
+/// Returns true if `is_wanted` accepts the name of any abstract socket that this process can see.
 pub(crate) fn any(is_wanted: impl Fn(&str) -> bool) -> bool {
     // See proc_net(5). The last column is the socket's name, with `@` before an abstract one.
     let sockets = std::fs::read("/proc/thread-self/net/unix").unwrap_or_default();

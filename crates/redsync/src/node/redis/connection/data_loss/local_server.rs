@@ -1,5 +1,5 @@
-//! Finds out whether a server on this machine is the first at its address. Each living client shows a
-//! *sign* for the first one that it has met there.
+//! Finds out whether a server on this machine is the first at its address. Each living client keeps a
+//! presence socket open for the first one that it has met there.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::sync::Mutex;
-use crate::sys::signs::{self, Sign};
+use crate::sys::presence::{self, PresenceSocket};
 
 /// One run of a server on this machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct LocalServer {
-    /// How the signs of all servers at its address begin.
+    /// How the names of the sockets of all servers at its address begin.
     place: String,
-    /// How its own signs begin.
+    /// How the names of its own sockets begin.
     own: String,
 }
 
@@ -38,8 +38,8 @@ impl LocalServer {
         Some(Self { place, own })
     }
 
-    pub(super) fn sign(&self) -> Option<Arc<Sign>> {
-        Sign::shared(&self.own)
+    pub(super) fn presence_socket(&self) -> Option<Arc<PresenceSocket>> {
+        PresenceSocket::shared(&self.own)
     }
 
     /// Returns false if a living client has met another server at this address. It reads the list of all
@@ -51,7 +51,7 @@ impl LocalServer {
             return true;
         }
         let is_first =
-            !signs::any(|sign| sign.starts_with(&self.place) && !sign.starts_with(&self.own));
+            !presence::any(|name| name.starts_with(&self.place) && !name.starts_with(&self.own));
         if is_first {
             FIRST_AT.lock().insert(self.place.clone(), self.own.clone());
         }
@@ -64,15 +64,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_signs_are_read_again_only_for_a_server_that_was_not_the_first() {
+    fn the_sockets_are_read_again_only_for_a_server_that_was_not_the_first() {
         let endpoint = Endpoint::Unix(format!("/no/socket/{}", std::process::id()).into());
         let [first, second] = ["a", "b"].map(|id| LocalServer::at(&endpoint, None, id).unwrap());
         assert!(first.is_first());
 
-        let signs = [first.sign(), second.sign()];
+        let sockets = [first.presence_socket(), second.presence_socket()];
         assert!(first.is_first() && !second.is_first());
 
-        drop(signs);
+        drop(sockets);
         assert!(second.is_first());
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::known_dates;
+use super::known_promotions;
 use super::promotion::was_never_replica;
 use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
@@ -57,7 +57,7 @@ impl Promotion {
 }
 
 /// Dates the server that has answered `info`, and `INFO stats` with `stats`.
-pub(super) async fn date_primary(
+pub(super) async fn find_promotion(
     open: &mut RawConnection,
     (info, stats): (&ServerInfo, &str),
     prefix: &str,
@@ -70,7 +70,7 @@ pub(super) async fn date_primary(
     // A primary that restarts from a snapshot also names a former history. The proof that it was never a
     // replica can vanish, so a new proof is stored below, on the server and in this process, as the date `NEVER`.
     let primary = info.incarnation();
-    let remembered = known_dates::get(&primary);
+    let remembered = known_promotions::get(&primary);
     let known = match (was_never_replica(info, stats), remembered) {
         (true, Some(NEVER)) => return Ok(Promotion::Never),
         (true, _) => Some(NEVER),
@@ -97,7 +97,7 @@ pub(super) async fn date_primary(
 
     let date = reading.date.or(known);
     if let Some(date) = date.filter(|date| Some(*date) != remembered) {
-        known_dates::set(&primary, date);
+        known_promotions::set(&primary, date);
     }
     let now = TimerInstant::now();
     Ok(match age {

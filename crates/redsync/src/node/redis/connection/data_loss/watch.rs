@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::dating::{Promotion, date_primary, has_kept_data};
 use super::local_server::LocalServer;
+use super::promotion_time::{Promotion, find_promotion, has_kept_data};
 use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::account::Account;
@@ -145,7 +145,7 @@ impl ServerWatch {
             evidence.first = evidence.first.checked();
         }
         if mode != PauseMode::Off && self.failover == Failover::Never {
-            evidence.promotion = date_primary(open, (info, stats), &prefix, account).await?;
+            evidence.promotion = find_promotion(open, (info, stats), &prefix, account).await?;
         }
         if mode == PauseMode::Unattended && evidence.first == First::No {
             evidence.has_kept_data = has_kept_data(open, account).await?;
@@ -343,7 +343,7 @@ impl State {
             return;
         };
         for client in self.unsigned.drain(..).filter_map(|it| it.upgrade()) {
-            client.0.lock().extend(server.sign());
+            client.0.lock().extend(server.presence_socket());
         }
     }
 }
