@@ -4,6 +4,7 @@
 #![cfg_attr(not(feature = "redis"), allow(dead_code))]
 
 use std::ops::{Add, AddAssign, Sub};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::{Clock, SystemClock};
@@ -72,6 +73,19 @@ impl TimerInstant {
 
     pub(crate) fn checked_sub(self, duration: Duration) -> Option<Self> {
         self.0.checked_sub(duration).map(Self)
+    }
+}
+
+/// The origin lies a century back, because a server may have started long before this machine.
+impl From<TimerInstant> for protocol::Instant {
+    fn from(TimerInstant(time): TimerInstant) -> Self {
+        const CENTURY: Duration = Duration::from_hours(100 * 365 * 24);
+        static FIRST: OnceLock<std::time::Instant> = OnceLock::new();
+
+        // A simulated clock may show an earlier time than the first one.
+        let first = *FIRST.get_or_init(|| time);
+        Self::default() + CENTURY + time.saturating_duration_since(first)
+            - first.saturating_duration_since(time)
     }
 }
 

@@ -10,10 +10,11 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::watch::{Forgetting, Watch};
+use super::watch::Watch;
 use super::{Acquired, Holder, NodeFault, TimeLeft};
 use crate::protocol::node::{self, Lock, NodeToken, Queue, Step};
 pub use crate::protocol::node::{Placed, Succession};
+use crate::protocol::server::DataLoss;
 use crate::protocol::{
     Expiry, Extended, Fence, IfFree, Instant, InvalidOption, LockName, PauseRule, Proposal, Round,
     Ticket, Token,
@@ -52,7 +53,7 @@ pub(crate) enum Purpose {
     /// The lease is a job's run record or note, which even a full server must store.
     Record,
     /// The server has forgotten the lease. A retake must not hide that another client has had a turn since.
-    PutBack(Forgetting),
+    PutBack(DataLoss),
     /// A waiter renews its queue entry. If that is gone, the server may have forgotten a holder too.
     Requeue,
     /// The server has forgotten a waiter's queue entry, and perhaps a holder. It should grant nothing.

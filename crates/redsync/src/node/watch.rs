@@ -13,6 +13,7 @@ use std::panic::RefUnwindSafe;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use crate::protocol::server::DataLoss;
 use crate::protocol::{Holder, PauseMode, PauseRule, TimeLeft};
 use crate::sync::Mutex;
 use crate::sys::presence::PresenceSocket;
@@ -36,40 +37,13 @@ impl RefUnwindSafe for Watch {}
 pub(crate) trait Watcher: Send + Sync {
     /// Records that `node` may have lost its leases. It is called within a runtime, before any reply of
     /// that server is passed on, and calls no node.
-    fn forgot(self: Arc<Self>, node: usize, cause: Forgetting);
+    fn forgot(self: Arc<Self>, node: usize, cause: DataLoss);
 
     /// Returns true if a guard would put a lease back on `node`.
     fn has_lease_on(&self, node: usize) -> bool;
 
     /// Returns true if too few nodes can grant a lock with this `rule` now.
     fn lacks_quorum(&self, rule: PauseRule) -> bool;
-}
-
-/// Why a server may have lost its leases.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Forgetting {
-    /// The client has returned to it from another primary, which has renewed the leases meanwhile.
-    Detour,
-    /// Another process has taken its place.
-    Restart,
-    Promotion,
-    /// Of any database, because the server does not say which.
-    Flush,
-}
-
-impl Forgetting {
-    pub(crate) const fn is_flush(self) -> bool {
-        matches!(self, Self::Flush)
-    }
-
-    pub(crate) const fn as_str(self) -> &'static str {
-        match self {
-            Self::Detour => "detour",
-            Self::Restart => "restart",
-            Self::Promotion => "promotion",
-            Self::Flush => "flush",
-        }
-    }
 }
 
 /// How long a holder may put its lease back after it has learnt of the loss, unless the server pauses for longer.

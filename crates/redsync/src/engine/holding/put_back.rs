@@ -19,8 +19,9 @@ use crate::engine::lock_order::Ordered;
 use crate::engine::settings::AttemptConfig;
 use crate::engine::state::{Inner, TokenState};
 use crate::events;
-use crate::node::watch::{Forgetting, PUT_BACK_TIME, Watcher};
+use crate::node::watch::{PUT_BACK_TIME, Watcher};
 use crate::node::{Claim, Extended, IfFree, Node, NodeFault, Purpose, Uptime};
+use crate::protocol::server::DataLoss;
 use crate::protocol::{Expiry, Instant, PauseMode, PauseRule, Token};
 use crate::runtime::cold;
 
@@ -39,7 +40,7 @@ pub(crate) struct Notices {
 #[derive(Clone, Copy, Debug)]
 struct Notice {
     node: usize,
-    cause: Forgetting,
+    cause: DataLoss,
     number: u32,
     at: Instant,
     hold_back: HoldBack,
@@ -81,7 +82,7 @@ impl Notices {
 
     /// Records a notice, and returns true if the waiters begin to hold back. After each such period comes one as long
     /// without, because flushes in a loop would otherwise keep them from a free lock forever.
-    fn add(&self, node: usize, cause: Forgetting, at: Instant) -> bool {
+    fn add(&self, node: usize, cause: DataLoss, at: Instant) -> bool {
         let mut latest = self.latest.lock();
         let is_replaced =
             |it: &mut Notice| it.node == node && it.cause.is_flush() == cause.is_flush();
@@ -116,7 +117,7 @@ impl Notices {
 }
 
 impl Watcher for Engine {
-    fn forgot(self: Arc<Self>, node: usize, cause: Forgetting) {
+    fn forgot(self: Arc<Self>, node: usize, cause: DataLoss) {
         let holds_waiters_back = self.notices.add(node, cause, self.clock.now());
         // Flushes in a loop would otherwise start so many sweeps that no renewal gets its turn.
         let sweep = Arc::clone(&self.notices.pending_sweep).try_lock_owned();
@@ -186,7 +187,7 @@ impl TokenState {
     ///
     /// SAFETY RULE (protocol §10): a guard that does not renew ignores a flush. That may be one of another
     /// database, and would undo a forced unlock for all the time that is left.
-    fn open_notice(&self, node: usize) -> Option<Forgetting> {
+    fn open_notice(&self, node: usize) -> Option<DataLoss> {
         if !self.has_notices() || !self.may_put_back() {
             return None;
         }
@@ -198,7 +199,7 @@ impl TokenState {
             let is_recent = now < notice.at + PUT_BACK_TIME;
             notice.number > answered
                 && match notice.cause {
-                    Forgetting::Flush => is_recent && self.config.options().renew,
+                    DataLoss::Flush => is_recent && self.config.options().renew,
                     _ => is_recent || is_paused(),
                 }
         };
@@ -298,7 +299,7 @@ impl TokenState {
         };
         let mut extended = node.extend(&claim, IfFree::Retake).await?;
         if matches!(extended, Extended::Retaken) {
-            if cause == Forgetting::Detour {
+            if cause == DataLoss::Fallback {
                 // SAFETY RULE (protocol §5): the other server grants the lock again once its lease has expired.
                 // So the lease that was put back only protects the work while that stops.
                 extended = Extended::NotHeld;

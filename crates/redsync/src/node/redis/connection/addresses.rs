@@ -233,7 +233,7 @@ impl Dialler {
     fn may_leave(&self, address: SocketAddr, next: &Greeted) -> bool {
         match (&*self.used_primary.lock(), &next.server_info) {
             (Some(used), Some(info)) if used.address == address => {
-                info.shares_history_with(&used.info)
+                info.facts.shares_history_with(&used.info.facts)
             }
             _ => true,
         }
@@ -247,7 +247,7 @@ impl Dialler {
         };
         let former_run = new.address.and_then(|address| used.left.get(&address));
         former_run.is_none_or(|run_id| run_id != used.info.run_id())
-            && !info.shares_history_with(&used.info)
+            && !info.facts.shares_history_with(&used.info.facts)
     }
 
     /// Records the server that the client uses from now on, if that is a primary.

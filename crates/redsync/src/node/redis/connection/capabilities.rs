@@ -90,8 +90,8 @@ impl Capabilities {
         let is_genuine = matches!(field("server"), Some(b"redis" | b"valkey"))
             && server_info.is_some_and(|server_info| {
                 server_info.product.has_code_of_redis()
-                    && server_info.is_complete()
-                    && server_info.is_cluster == says_cluster
+                    && server_info.facts.is_complete()
+                    && server_info.facts.is_cluster == says_cluster
             });
 
         let counts_receivers = Arc::new(ProbedCapability::untested_if(is_genuine));
@@ -99,13 +99,14 @@ impl Capabilities {
             counts_receivers.settle(true);
         }
 
-        let lax = server_info.filter(|it| it.is_complete() && it.has_lax_scripts);
+        let lax = server_info.filter(|it| it.facts.is_complete() && it.has_lax_scripts);
         Self {
             counts_receivers,
             is_echo_denied: AtomicBool::new(false),
             permitted_names: Mutex::default(),
             is_genuine,
-            is_cluster: server_info.map_or(says_cluster, |server_info| server_info.is_cluster),
+            is_cluster: server_info
+                .map_or(says_cluster, |server_info| server_info.facts.is_cluster),
             has_pushes: hello.is_some(),
             ledger: Ledger::Unneeded,
             handshake: HandshakeMode::Full,

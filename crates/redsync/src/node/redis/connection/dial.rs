@@ -298,7 +298,7 @@ impl Dialler {
 
                 match self.tracking.turn_on(&dialled.connection).await {
                     Ok(hears_flushes) => {
-                        dialled.evidence.hears_flushes = hears_flushes;
+                        dialled.evidence.findings.announces_flushes = hears_flushes;
                         return Ok(dialled);
                     }
                     // A proxy may close the connection at a command that it does not know.

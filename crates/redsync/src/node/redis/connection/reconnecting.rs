@@ -25,7 +25,6 @@ use tokio::task::AbortHandle;
 use self::connections::{Connections, Next, Task};
 pub(crate) use self::replacement::{DEMOTED, LOGGED_OUT, SUBSCRIBED};
 use super::capabilities::Capabilities;
-use super::data_loss::history::ServerHistory;
 use super::data_loss::predecessor::Predecessors;
 use super::data_loss::replicas::Replicas;
 use super::data_loss::shared_readings::UptimeReadings;
@@ -59,8 +58,6 @@ pub(crate) struct Shared {
     pub(super) dialler: Arc<Dialler>,
     connections: Mutex<Connections<Connection, Connector>>,
     pub(super) slowness: Slowness,
-    /// The INFO of the current and the previous server. Updated before a connection is used.
-    history: ServerHistory,
     readings: UptimeReadings,
     /// True if the latest connection led to a genuine Redis or Valkey.
     was_genuine: AtomicBool,
@@ -130,7 +127,6 @@ impl ReconnectingConnection {
             dialler: Arc::new(dialler),
             connections: Mutex::new(Connections::new()),
             slowness: Slowness::default(),
-            history: ServerHistory::default(),
             readings: UptimeReadings::default(),
             was_genuine: AtomicBool::new(false),
             last_connect_duration: Mutex::default(),
@@ -381,9 +377,8 @@ impl Shared {
     /// Records what a new connection has shown of its server. The caller has locked `connections`, so
     /// that no request uses the connection before.
     fn record_server(&self, dialled: &Dialled) {
-        if let Some(info) = self.history.record(dialled.server_info.clone()) {
-            self.dialler.watch.record(info, dialled.evidence.clone());
-        }
+        let (info, evidence) = (dialled.server_info.clone(), dialled.evidence.clone());
+        self.dialler.watch.record_handshake(info, evidence);
         self.dialler.record_primary(dialled);
         self.dialler.lookups.forget_answers();
         let is_genuine = dialled.connection.capabilities.is_genuine;

@@ -13,8 +13,8 @@ use crate::node::redis::dialect::replies::{
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::route::Route;
 use crate::node::redis::wire::{Command, Effect};
-use crate::node::watch::Forgetting;
 use crate::node::{Claim, Extended, IfFree, NodeFault, Purpose, Remedy};
+use crate::protocol::server::DataLoss;
 
 pub(crate) async fn extend_lease(
     route: &Route,
@@ -34,7 +34,7 @@ async fn extend_alone(
     if_free: IfFree,
 ) -> Result<Extended, NodeFault> {
     let mode = match claim.purpose {
-        Purpose::PutBack(Forgetting::Flush) => PUT_BACK_AFTER_FLUSH,
+        Purpose::PutBack(DataLoss::Flush) => PUT_BACK_AFTER_FLUSH,
         Purpose::PutBack(_) => PUT_BACK,
         _ if if_free == IfFree::Retake => RETAKE,
         _ => LEAVE,

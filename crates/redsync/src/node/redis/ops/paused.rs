@@ -127,7 +127,11 @@ fn just_ended(route: &Route, claim: &Claim) -> Option<(Duration, Duration)> {
     else {
         return None;
     };
-    let head_start = server.known_info()?.head_start();
+    // A client that has met the server in its first second knows an earlier start, so its pause ends sooner.
+    let agreed_start = server.known_info()?.agreed_start;
+    let own_start = server.with_run(|run| run.facts.started)?;
+    let starts = agreed_start.zip(own_start);
+    let head_start = starts.map_or_default(|(agreed, own)| agreed.saturating_since(own));
     (ago < head_start + ASK_AGAIN).then_some((ago, head_start))
 }
 

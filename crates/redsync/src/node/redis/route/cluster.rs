@@ -167,7 +167,7 @@ impl Cluster {
 
         while moves < MAX_MOVES {
             let (address, server) = self.server(slot).await?;
-            let (sent, known_info) = (NodeClock::now(), server.known_info());
+            let (sent, run_before) = (NodeClock::now(), server.with_run(|run| run.number));
             let answer = {
                 let exchange = pin!(server.exchange(&command));
                 self.unless_replaced(slot, &address, exchange).await
@@ -189,10 +189,11 @@ impl Cluster {
 
             let value = match parse_redirect(&value, &address) {
                 Some(("MOVED", slot, owner)) => {
-                    let info = server.known_info().zip(known_info);
-                    let run =
-                        info.and_then(|(info, earlier)| Some(info.run_id_since(&earlier)?.into()));
-                    Box::pin(self.follow_move(slot, &address, run, owner)).await?;
+                    // The run id counts only if the reply cannot have come from another process.
+                    let run = server.with_run(|run| {
+                        (Some(run.number) == run_before).then(|| run.facts.run_id.as_str().into())
+                    });
+                    Box::pin(self.follow_move(slot, &address, run.flatten(), owner)).await?;
                     if command.effect() == Effect::Queues {
                         // The waiter's subscription is on the former server, so the caller must
                         // subscribe and enter again.

@@ -26,11 +26,11 @@ use self::cluster::Cluster;
 use self::own_client::OwnServer;
 use crate::node::overdue::Overdue;
 use crate::node::redis::config::account::Account;
-use crate::node::redis::config::address;
+use crate::node::redis::config::address::{self, Failover};
 use crate::node::redis::config::credentials::CredentialsFn;
 use crate::node::redis::connection::capabilities::ProbedCapability;
-use crate::node::redis::connection::data_loss::history::ServerHistory;
 use crate::node::redis::connection::data_loss::shared_readings::UptimeReadings;
+use crate::node::redis::connection::data_loss::watch::ServerWatch;
 use crate::node::redis::connection::exchange::Executing;
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::connection::reconnecting::{
@@ -65,7 +65,7 @@ enum Server {
     Client {
         client: Arc<dyn Client>,
         /// The INFO of the present and the previous server.
-        history: ServerHistory,
+        watch: Box<ServerWatch>,
         readings: UptimeReadings,
         server: OwnServer,
         /// The client's subscriptions.
@@ -114,7 +114,7 @@ impl Route {
     pub(crate) fn with_client(client: impl Client) -> Self {
         let server = Server::Client {
             client: Arc::new(client),
-            history: ServerHistory::default(),
+            watch: Box::new(ServerWatch::new(Failover::Never)),
             readings: UptimeReadings::default(),
             server: OwnServer::default(),
             channels: Arc::default(),
@@ -354,7 +354,7 @@ impl Route {
             Server::Client { .. } => self
                 .server_info()
                 .await?
-                .is_some_and(|server_info| server_info.is_cluster),
+                .is_some_and(|server_info| server_info.facts.is_cluster),
         };
 
         if !is_cluster {

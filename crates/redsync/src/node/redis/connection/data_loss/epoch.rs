@@ -31,7 +31,7 @@ use crate::node::redis::dialect::faults::{
     disconnect_before_use, is_denial, is_denied, is_denied_command, is_denied_without_reason,
     refused, unless_transient,
 };
-use crate::node::redis::dialect::info::{ServerInfo, earliest};
+use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::redis::dialect::keys::{MARKER, marker_in_slot};
 use crate::node::redis::dialect::scripts;
 use crate::node::redis::dialect::shards::{self, Shards};
@@ -648,6 +648,15 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The code of the script's error if the server lacks what it needs.
 const UNGUARDED: &str = "UNGUARDED";
+
+/// Returns the earliest instant that this machine can represent, for a server that has been up for
+/// longer.
+fn earliest(now: TimerInstant) -> TimerInstant {
+    let reachable = (0..40).rev().map(|power| Duration::from_secs(1 << power));
+    reachable.fold(now, |instant, step| {
+        instant.checked_sub(step).unwrap_or(instant)
+    })
+}
 
 #[cfg(test)]
 mod tests {

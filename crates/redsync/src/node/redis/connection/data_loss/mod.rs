@@ -1,14 +1,23 @@
-//! Finds out since when a server remembers its leases (protocol §10).
+//! Detects that a server may have lost its leases, and waits for the replicas that prevent a loss (protocol §10).
 //!
-//! With the failover guard, `epoch` reads the marker around each grant, `predecessor` probes the former
-//! primary, `replicas` waits for replication, and `slot_owner` serves resharding. Without it, `watch`
-//! keeps what the handshakes have shown: a change in the `history`, whether a `local_server` is the first,
-//! and the `promotion_time` of a promotion, which `known_promotions` remembers. `shared_readings` lets callers share a reading of the uptime.
-//! `promotion` judges what INFO shows of promotions. `confirmation` waits until the replicas have a job's record.
+//! For a single server, the protocol's [`ServerTracker`](crate::protocol::server::ServerTracker) decides:
+//! * `watch` feeds the tracker, and tells the clients of each loss.
+//! * `local_server` finds out whether a server on this machine is the first at its address.
+//! * `promotion` reads from `INFO` whether a server was ever a replica.
+//! * `promotion_time` asks the server when it was promoted, and `known_promotions` remembers the answers.
+//! * `shared_readings` lets callers share one reading of the uptime.
+//!
+//! With the failover guard:
+//! * `epoch` reads the marker around each grant.
+//! * `predecessor` probes the former primary.
+//! * `slot_owner` finds out since when a member of a cluster has served a slot.
+//!
+//! For replication:
+//! * `replicas` calls `WAIT`.
+//! * `confirmation` waits until the replicas have a job's record.
 
 pub(crate) mod confirmation;
 pub(crate) mod epoch;
-pub(crate) mod history;
 pub(crate) mod known_promotions;
 mod local_server;
 pub(crate) mod predecessor;

@@ -3,42 +3,13 @@
 //! No field says so. A promotion begins a new replication history, but so do a restart from a snapshot and a
 //! backup. The counts of the commands that change a role tell these apart, unless they are hidden or were reset.
 
-use crate::node::redis::dialect::info::{CommandCounts, ServerInfo, field};
-
-/// Returns true if one process may have been demoted and promoted again between two readings.
-///
-/// A primary also takes a new replication id when it creates or frees its replication backlog,
-/// as it does for `redis-cli --rdb`. It keeps all leases then.
-///
-/// SAFETY RULE (protocol §10): a new id counts as a failover unless the server shows that its
-/// role has not changed.
-pub(super) fn may_have_failed_over(earlier: &ServerInfo, later: &ServerInfo) -> bool {
-    if later.replication_id == earlier.replication_id {
-        return false;
-    }
-    // A member of a cluster changes its role without a command.
-    if later.has_former_history || later.is_replica() || later.is_cluster || !later.is_complete() {
-        return true;
-    }
-    // The server forgets its former history when it creates or frees its backlog. Only the
-    // counts show a promotion after that.
-    !shows_no_role_change(earlier, later.command_counts.as_ref())
-}
+use crate::node::redis::dialect::info::{ServerInfo, command_counts, field};
 
 /// Returns true if a `later` reply to `INFO all` comes from the same process, and shows no call of
 /// `REPLICAOF`, `SLAVEOF` or `FAILOVER` since.
 pub(crate) fn has_kept_role(earlier: &ServerInfo, later: &str) -> bool {
     field(later, "run_id") == Some(earlier.run_id())
-        && shows_no_role_change(earlier, CommandCounts::parse(later).as_ref())
-}
-
-fn shows_no_role_change(earlier: &ServerInfo, later: Option<&CommandCounts>) -> bool {
-    let (Some(earlier), Some(later)) = (&earlier.command_counts, later) else {
-        return false;
-    };
-    let was_reset =
-        later.last_reset != earlier.last_reset || later.info_calls <= earlier.info_calls;
-    !was_reset && later.role_changes == earlier.role_changes
+        && earlier.facts.has_kept_role(command_counts(later).as_ref())
 }
 
 /// Returns true if the server's reply to `INFO stats` proves that this process has followed no other.
@@ -47,6 +18,7 @@ fn shows_no_role_change(earlier: &ServerInfo, later: Option<&CommandCounts>) -> 
 /// synchronised, so the counts of commands must rule that out. Only a process that starts as a primary restores a backlog.
 pub(super) fn was_never_replica(info: &ServerInfo, stats: &str) -> bool {
     let Some(counts) = info
+        .facts
         .command_counts
         .as_ref()
         .filter(|it| it.last_reset.is_none())
@@ -56,7 +28,7 @@ pub(super) fn was_never_replica(info: &ServerInfo, stats: &str) -> bool {
     // The calls of REPLICAOF, SLAVEOF and FAILOVER.
     let was_not_promoted = match counts.role_changes {
         // Without a command, only a cluster can promote it.
-        [0, 0, 0] => info.has_backlog || !info.is_cluster,
+        [0, 0, 0] => info.has_backlog || !info.facts.is_cluster,
         // A process that has started as a primary needs two commands, to be demoted and promoted.
         [1, 0, 0] | [0, 1, 0] | [0, 0, 1] => info.has_backlog,
         _ => false,
@@ -92,38 +64,6 @@ mod tests {
         let sections = [text.clone(), text.clone(), String::new()];
         let info = ServerInfo::read(&sections, TimerInstant::now()).unwrap();
         info.with_command_stats(&text)
-    }
-
-    #[test]
-    fn a_new_replication_id_is_a_failover_unless_the_server_shows_that_it_kept_its_role() {
-        let is_failover = |earlier: &str, later: &str| {
-            let later = format!("{later} master_replid:2 cmdstat_info:calls=7");
-            may_have_failed_over(&reading(earlier), &reading(&later))
-        };
-        for (earlier, later, expected) in [
-            ("", "master_replid:1 master_replid2:5", false),
-            ("", "cmdstat_sync:calls=1", false),
-            ("", "master_replid2:1", true),
-            ("", "redis_mode:cluster", true),
-            ("", "cmdstat_info:calls=0", true),
-            ("cmdstat_info:calls=0", "", true),
-            ("", "cmdstat_info:calls=3", true),
-        ] {
-            assert_eq!(is_failover(earlier, later), expected, "{earlier}; {later}");
-        }
-        for command in [
-            "replicaof",
-            "slaveof",
-            "failover",
-            "config|resetstat",
-            "config",
-        ] {
-            let call = format!("cmdstat_{command}:calls=1");
-            assert!(
-                is_failover("", &call) && !is_failover(&call, &call),
-                "{command}"
-            );
-        }
     }
 
     #[test]

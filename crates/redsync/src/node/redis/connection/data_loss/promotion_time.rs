@@ -18,43 +18,8 @@ use crate::node::redis::dialect::info::{self, ServerInfo};
 use crate::node::redis::dialect::keys::MARKER;
 use crate::node::redis::dialect::{replies, scripts};
 use crate::node::redis::wire::Value;
-use crate::protocol::PauseRule;
-
-/// When a primary was promoted.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) enum Promotion {
-    #[default]
-    Never,
-    /// The server lets the client find no date, so any pause would begin again with each process.
-    Undated,
-    /// At this time or earlier.
-    By(TimerInstant),
-}
-
-impl Promotion {
-    pub(super) const fn date(self) -> Option<TimerInstant> {
-        match self {
-            Self::By(at) => Some(at),
-            Self::Never | Self::Undated => None,
-        }
-    }
-
-    /// Adds a `later` finding on the same primary, which never starts or prolongs a pause.
-    pub(super) fn or_older(self, later: Self) -> Self {
-        match (self, later) {
-            (Self::By(one), Self::By(other)) => Self::By(one.min(other)),
-            _ => self,
-        }
-    }
-
-    /// Returns the promotion of a server that the client has just seen take over.
-    pub(super) fn witnessed(self, was_replica: bool) -> Self {
-        match self {
-            Self::Never if !was_replica => self,
-            _ => Self::By(self.date().unwrap_or_else(TimerInstant::now)),
-        }
-    }
-}
+use crate::protocol::server::Promotion;
+use crate::protocol::{Instant, PauseRule};
 
 /// Dates the server that has answered `info`, and `INFO stats` with `stats`.
 pub(super) async fn find_promotion(
@@ -63,7 +28,7 @@ pub(super) async fn find_promotion(
     prefix: &str,
     account: &Account,
 ) -> Result<Promotion, NodeFault> {
-    if !info.has_former_history || info.is_replica() {
+    if !info.facts.has_former_history() || info.is_replica() {
         return Ok(Promotion::Never);
     }
 
@@ -99,11 +64,10 @@ pub(super) async fn find_promotion(
     if let Some(date) = date.filter(|date| Some(*date) != remembered) {
         known_promotions::set(&primary, date);
     }
-    let now = TimerInstant::now();
     Ok(match age {
         _ if date == Some(NEVER) => Promotion::Never,
-        Some(age) => Promotion::By(now.checked_sub(age).unwrap_or_else(|| info::earliest(now))),
-        None => Promotion::Undated,
+        Some(age) => Promotion::By(Instant::from(TimerInstant::now()) - age),
+        None => Promotion::TimeUnknown,
     })
 }
 

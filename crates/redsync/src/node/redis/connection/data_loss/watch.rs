@@ -1,15 +1,14 @@
-//! Keeps the evidence that a plain server may have forgotten leases (protocol §10), as the protocol's
-//! [`ServerRun`], and tells the clients when it has.
+//! Connects a server's [`ServerTracker`] with the handshakes that feed it, and the clients that rely on it.
 //!
-//! Only handshakes count, because a proxy's later answers could prolong a pause forever. Each one
-//! shows how old the server is, whether it is the first at a local address, and when it was promoted.
+//! The tracker has the rules. This file asks each new connection for the findings that the clients' modes need,
+//! opens their presence sockets, and tells them of each loss.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::local_server::LocalServer;
-use super::promotion_time::{Promotion, find_promotion, has_kept_data};
+use super::promotion_time::{find_promotion, has_kept_data};
 use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::account::Account;
@@ -17,34 +16,33 @@ use crate::node::redis::config::address::Failover;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::connection::handshake::RawConnection;
 use crate::node::redis::dialect::info::ServerInfo;
-use crate::node::watch::{Forgetting, Presence, Watch, Watcher};
-use crate::protocol::{PauseMode, PauseRule, ServerRun, Uptime};
+use crate::node::watch::{Presence, Watch, Watcher};
+use crate::protocol::server::{DataLoss, Findings, Roles, Run, ServerTracker};
+use crate::protocol::{Instant, PauseMode, PauseRule, ServerRun, Uptime};
 use crate::sync::Mutex;
 
-/// Watches the servers at one address. It does nothing until a client [asks](Self::add) for that.
+/// Watches the servers at one address. A handshake sends no request for it until a client [asks](Self::add).
 pub(crate) struct ServerWatch {
     failover: Failover,
     state: Mutex<State>,
 }
 
-#[derive(Default)]
 struct State {
+    tracker: ServerTracker,
+    /// The latest INFO. `None` if the server has refused it.
+    info: Option<Arc<ServerInfo>>,
     /// The mode that needs the most evidence, among those of the clients.
     mode: Option<PauseMode>,
-    /// The prefix of a client that pauses.
+    /// The prefix of a client with that mode.
     prefix: String,
-    /// The first server that has granted locks, if that is local. The clients show its sign.
+    /// The first server that has granted locks, if that is local. Each client keeps a presence socket for it.
     first_met: Option<LocalServer>,
-    /// The clients that do not show that sign yet.
-    unsigned: Vec<Weak<Presence>>,
-    /// The last server that could grant locks.
-    known: Option<(Arc<ServerInfo>, Evidence)>,
-    /// True while the connection leads to a replica instead.
-    is_at_replica: bool,
-    /// The clients that pause, each with its index for this node.
+    /// The clients that have no such socket yet.
+    without_socket: Vec<Weak<Presence>>,
+    /// The tracker's primary, if it counts as the first at its address although nobody has checked that.
+    assumed_first: Option<LocalServer>,
+    /// The clients that restore leases, each with its index for this node.
     watchers: Vec<(Weak<dyn Watcher>, usize)>,
-    /// The server's count of flushes, as far as the clients have heard of them. `None` if they hear of none.
-    flushes: Option<u64>,
     /// The number of losses that have been reported to the clients.
     notices: u32,
 }
@@ -52,45 +50,31 @@ struct State {
 /// What one handshake has shown besides INFO.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
-    is_local: bool,
-    first: First,
-    promotion: Promotion,
-    has_kept_data: bool,
-    is_witnessed: bool,
-    /// True if the connection has asked the server to announce each flush.
-    pub(crate) hears_flushes: bool,
-    /// True if the connection ends a detour to another primary.
-    pub(crate) ends_detour: bool,
-    /// A silent address that the client has passed to reach an unknown server, and when.
-    silence: Option<(SocketAddr, TimerInstant)>,
-}
-
-/// Whether a server is the first at its local address, and so has no predecessor that held leases.
-#[derive(Clone, Debug, Default, PartialEq)]
-enum First {
-    #[default]
-    No,
-    Yes,
-    /// It counts as the first, but the other clients' signs were not read.
-    Assumed(LocalServer),
-}
-
-impl First {
-    /// Reads the signs, if that was not done yet.
-    fn checked(&self) -> Self {
-        match self {
-            Self::Assumed(server) if server.is_first() => Self::Yes,
-            Self::Assumed(_) | Self::No => Self::No,
-            Self::Yes => Self::Yes,
-        }
-    }
+    pub(crate) findings: Findings,
+    /// The server, if the findings call it the first at its address without a check.
+    assumed_first: Option<LocalServer>,
 }
 
 impl ServerWatch {
     pub(crate) fn new(failover: Failover) -> Self {
+        let roles = match failover {
+            Failover::Off => Roles::Ignored,
+            Failover::Never | Failover::Possible(_) => Roles::Respected,
+        };
+        let state = State {
+            tracker: ServerTracker::new(roles),
+            info: None,
+            mode: None,
+            prefix: String::new(),
+            first_met: None,
+            without_socket: Vec::new(),
+            assumed_first: None,
+            watchers: Vec::new(),
+            notices: 0,
+        };
         Self {
             failover,
-            state: Mutex::default(),
+            state: Mutex::new(state),
         }
     }
 
@@ -99,19 +83,19 @@ impl ServerWatch {
         let state = &mut *self.state.lock();
         let needs_more = Some(watch.mode) > state.mode;
         if needs_more {
-            (state.mode, state.known) = (Some(watch.mode), None);
+            state.mode = Some(watch.mode);
             state.prefix.clone_from(&watch.prefix);
+            state.tracker.discard_findings();
         }
-        state.unsigned.retain(|client| client.strong_count() > 0);
-        state.unsigned.push(Weak::clone(&watch.presence));
-        state.show_signs();
+
+        state.without_socket.retain(|it| it.strong_count() > 0);
+        state.without_socket.push(Weak::clone(&watch.presence));
+        state.open_presence_sockets();
+
         state.watchers.retain(|(it, _)| it.strong_count() > 0);
-        state.watchers.extend(
-            watch
-                .watcher
-                .clone()
-                .filter(|_| watch.mode != PauseMode::Off),
-        );
+        if watch.mode != PauseMode::Off {
+            state.watchers.extend(watch.watcher.clone());
+        }
         needs_more
     }
 
@@ -124,99 +108,151 @@ impl ServerWatch {
         (info, stats): (&ServerInfo, &str),
         account: &Account,
     ) -> Result<Evidence, NodeFault> {
-        let mut evidence = Evidence::default();
-        let (mode, prefix) = {
+        let (mode, prefix, local) = {
             let mut state = self.state.lock();
-            let Some(mode) = state.mode.filter(|_| self.may_grant(info)) else {
-                return Ok(evidence);
+            let (Some(mode), true) = (state.mode, state.tracker.may_grant(&info.facts)) else {
+                return Ok(Evidence::default());
             };
-            if let Some(server) = LocalServer::at(endpoint, peer, info.run_id()) {
-                state.first_met.get_or_insert_with(|| server.clone());
-                (evidence.is_local, evidence.first) = (true, First::Assumed(server));
+            let local = LocalServer::at(endpoint, peer, info.run_id());
+            if state.first_met.is_none() {
+                state.first_met.clone_from(&local);
             }
-            state.show_signs();
-            (mode, state.prefix.clone())
+            state.open_presence_sockets();
+            (mode, state.prefix.clone(), local)
         };
 
-        let is_old = info
-            .started()
-            .is_some_and(|at| at.elapsed() > PauseRule::LONGEST);
-        if mode == PauseMode::Unattended || (mode == PauseMode::Default && !is_old) {
-            evidence.first = evidence.first.checked();
+        let mut findings = Findings::default();
+        let mut assumed_first = None;
+        if let Some(server) = local {
+            // The check is slow, so it is left out if its result can start no quarantine.
+            let outlasts_quarantine = |start| now().saturating_since(start) > PauseRule::LONGEST;
+            let needs_check = match mode {
+                PauseMode::Off | PauseMode::Guard => false,
+                PauseMode::Default => !info.facts.started.is_some_and(outlasts_quarantine),
+                PauseMode::Unattended => true,
+            };
+            findings.is_local = true;
+            findings.is_first = !needs_check || server.is_first();
+            assumed_first = (!needs_check).then_some(server);
         }
         if mode != PauseMode::Off && self.failover == Failover::Never {
-            evidence.promotion = find_promotion(open, (info, stats), &prefix, account).await?;
+            findings.promotion = find_promotion(open, (info, stats), &prefix, account).await?;
         }
-        if mode == PauseMode::Unattended && evidence.first == First::No {
-            evidence.has_kept_data = has_kept_data(open, account).await?;
+        if mode == PauseMode::Unattended && !findings.is_first {
+            findings.has_kept_data = has_kept_data(open, account).await?;
         }
-        Ok(evidence)
+        Ok(Evidence {
+            findings,
+            assumed_first,
+        })
     }
 
-    /// Records the server that the client uses from now on.
-    ///
-    /// SAFETY RULE (protocol §10): a client that has seen the server change needs no other evidence.
-    pub(crate) fn record(&self, info: Arc<ServerInfo>, mut evidence: Evidence) {
+    /// Records the server that the client uses from now on. `info` is `None` if that refuses INFO.
+    pub(crate) fn record_handshake(&self, info: Option<ServerInfo>, evidence: Evidence) {
         let mut state = self.state.lock();
-        state.is_at_replica = !self.may_grant(&info);
-        if state.is_at_replica {
+        state.info = info.map(Arc::new);
+        let Some(info) = state.info.clone() else {
             return;
-        }
-
-        let flushes = info.flushes().filter(|_| evidence.hears_flushes);
-        let heard_of = std::mem::replace(&mut state.flushes, flushes);
-        let has_missed_flush = heard_of.is_some() && flushes > heard_of;
-        evidence.silence = info.silent_address.map(|it| (it, TimerInstant::now()));
-
-        let (evidence, loss) = match state.known.take() {
-            // The same primary as before.
-            Some((earlier, known)) if info.continues(&earlier) => {
-                let flush = has_missed_flush.then_some(Forgetting::Flush);
-                (known.updated_by(&evidence, &info), flush)
-            }
-            // The first server that the client meets.
-            None if !info.was_replica() => (evidence, None),
-            // Another server, or one that the client has known as a replica.
-            _ => {
-                let evidence = evidence.witnessed(&info);
-                let cause = match evidence.promotion.date() {
-                    _ if evidence.ends_detour => Forgetting::Detour,
-                    Some(_) => Forgetting::Promotion,
-                    None => Forgetting::Restart,
-                };
-                (evidence, Some(cause))
-            }
         };
-        state.known = Some((info, evidence));
-        drop(state);
-        if let Some(cause) = loss {
-            self.tell(cause);
+
+        // A primary that is the first already keeps its findings.
+        if !state.tracker.is_first() {
+            state.assumed_first = evidence.assumed_first;
         }
+        let findings = Findings {
+            silent_address: info.silent_address,
+            ..evidence.findings
+        };
+        let facts = info.facts.clone();
+        let loss = state.tracker.record_handshake(facts, findings, now());
+        drop(state);
+
+        if let Some(loss) = loss {
+            self.report(loss);
+        }
+    }
+
+    /// Records a further INFO on a connection in use. It is `None` if the server has refused it.
+    pub(crate) fn record_reading(&self, info: Option<ServerInfo>) -> Option<Arc<ServerInfo>> {
+        let mut state = self.state.lock();
+        if let Some(info) = &info {
+            state.tracker.record_reading(info.facts.clone(), now());
+        }
+        state.info = info.map(Arc::new);
+        state.info.clone()
     }
 
     /// Records that the server has announced a flush.
-    pub(crate) fn flushed(&self) {
-        if let Some(flushes) = &mut self.state.lock().flushes {
-            *flushes = flushes.saturating_add(1);
+    pub(crate) fn record_flush(&self) {
+        let loss = self.state.lock().tracker.record_flush();
+        self.report(loss);
+    }
+
+    /// Records the end of the connection.
+    pub(crate) fn record_disconnect(&self) {
+        self.state.lock().tracker.record_disconnect(now());
+    }
+
+    /// Checks that the server is the first at its address, if the handshake assumed so because the server was
+    /// older than any quarantine. A [job](crate::Once) needs to know, because a lost run record matters for longer.
+    pub(crate) fn check_first(&self) {
+        let server = {
+            let state = self.state.lock();
+            let needs_check = state.mode == Some(PauseMode::Default) && state.tracker.is_first();
+            match &state.assumed_first {
+                Some(server) if needs_check => server.clone(),
+                _ => return,
+            }
+        };
+
+        // Without the lock, because this is slow. The client may reach another server meanwhile.
+        let is_first = server.is_first();
+        let mut state = self.state.lock();
+        if state.assumed_first.take_if(|it| *it == server).is_some() && !is_first {
+            state.tracker.record_not_first();
         }
-        self.tell(Forgetting::Flush);
+    }
+
+    /// Returns the latest INFO. `None` if the server has refused it.
+    pub(crate) fn info(&self) -> Option<Arc<ServerInfo>> {
+        self.state.lock().info.clone()
+    }
+
+    /// Applies `read` to the run that the latest INFO belongs to. `None` if the server has refused INFO.
+    pub(crate) fn with_run<T>(&self, read: impl FnOnce(&Run) -> T) -> Option<T> {
+        let state = self.state.lock();
+        state.info.as_ref().and(state.tracker.run()).map(read)
+    }
+
+    /// Returns the uptime by the latest INFO. `None` if the server has refused it.
+    pub(crate) fn uptime(&self) -> Option<Uptime> {
+        self.with_run(|run| run.uptime(now()))
+    }
+
+    /// Describes the server for a quarantine. `None` if no client has one, or the server refuses INFO.
+    #[inline]
+    pub(crate) fn describe(&self) -> Option<ServerRun> {
+        let state = self.state.lock();
+        match state.mode {
+            None | Some(PauseMode::Off) => None,
+            Some(_) => state.tracker.describe(now),
+        }
+    }
+
+    /// Returns what is left of the quarantine, unless the other nodes can grant a lock with this `rule`. A
+    /// replica is exempt, because only a request shows its promotion.
+    #[inline]
+    pub(crate) fn held_back_for(&self, rule: PauseRule) -> Option<Duration> {
+        let left = rule.pause(self.describe(), Uptime::Unbroken).left()?;
+        let is_at_replica = self.state.lock().tracker.is_at_replica();
+        (!is_at_replica && self.watchers().any(|(it, _)| it.lacks_quorum(rule))).then_some(left)
     }
 
     pub(crate) fn notices(&self) -> u32 {
         self.state.lock().notices
     }
 
-    fn tell(&self, cause: Forgetting) {
-        let mut state = self.state.lock();
-        state.notices = state.notices.wrapping_add(1);
-        drop(state);
-
-        for (watcher, node) in self.watchers() {
-            watcher.forgot(node, cause);
-        }
-    }
-
-    /// Returns true if any client would put a lease back.
+    /// Returns true if any client would restore a lease.
     pub(crate) fn is_for_holders(&self) -> bool {
         !self.state.lock().watchers.is_empty()
     }
@@ -227,126 +263,36 @@ impl ServerWatch {
             .any(|(watcher, node)| watcher.has_lease_on(node))
     }
 
-    /// Returns what is left of the pause, unless the other nodes can grant a lock with this `rule`. A
-    /// replica is exempt, because only a request shows its promotion.
-    #[inline]
-    pub(crate) fn held_back_for(&self, rule: PauseRule) -> Option<Duration> {
-        let left = rule.pause(self.run(), Uptime::Unbroken).left()?;
-        let is_at_replica = self.state.lock().is_at_replica;
-        (!is_at_replica && self.watchers().any(|(it, _)| it.lacks_quorum(rule))).then_some(left)
+    fn report(&self, loss: DataLoss) {
+        let mut state = self.state.lock();
+        state.notices = state.notices.wrapping_add(1);
+        drop(state);
+
+        for (watcher, node) in self.watchers() {
+            watcher.forgot(node, loss);
+        }
     }
 
-    /// The clients are called without the lock, because they ask for the [`run`](Self::run).
+    /// The clients are called without the lock, because they call [`describe`](Self::describe).
     fn watchers(&self) -> impl Iterator<Item = (Arc<dyn Watcher>, usize)> + use<> {
         let watchers = self.state.lock().watchers.clone();
         watchers
             .into_iter()
             .filter_map(|(it, node)| Some((it.upgrade()?, node)))
     }
-
-    /// Checks whether the server is the first at its address, if the handshake skipped that because the server was
-    /// older than any pause. A [job](crate::Once) needs to know, because a lost run record matters for longer.
-    pub(crate) fn look_far_back(&self) {
-        let assumed = match &*self.state.lock() {
-            State {
-                mode: Some(PauseMode::Default),
-                known: Some((_, evidence)),
-                ..
-            } => evidence.first.clone(),
-            _ => return,
-        };
-        // Without the lock, because this is slow. The client may reach another server meanwhile.
-        let checked = assumed.checked();
-        if let Some((_, evidence)) = &mut self.state.lock().known
-            && evidence.first == assumed
-        {
-            evidence.first = checked;
-        }
-    }
-
-    /// Returns what is known of the server. `None` if no client pauses, or the server refuses INFO.
-    #[inline]
-    pub(crate) fn run(&self) -> Option<ServerRun> {
-        let state = self.state.lock();
-        state.mode.filter(|mode| *mode != PauseMode::Off)?;
-        if state.is_at_replica {
-            // A replica grants nothing, so a grant means that it was promoted a moment ago.
-            let since_promotion = Some(Duration::ZERO);
-            return Some(ServerRun {
-                since_promotion,
-                ..ServerRun::default()
-            });
-        }
-
-        let (info, evidence) = state.known.as_ref()?;
-        let (since, promoted_at) = match self.failover {
-            // This setting ignores promotions, so a takeover only stands in for a start that is unknown.
-            Failover::Off => (info.started().or(info.took_over_at()), None),
-            _ => (
-                info.started().max(info.took_over_at()),
-                evidence.promotion.date(),
-            ),
-        };
-        let elapsed = |at: TimerInstant| at.elapsed();
-        let is_first = !matches!(evidence.first, First::No);
-        Some(ServerRun {
-            // The usual local server needs no reading of the clock.
-            age: since.filter(|_| !is_first).map(elapsed),
-            is_local: evidence.is_local,
-            is_first,
-            since_promotion: promoted_at.map(elapsed),
-            since_start: promoted_at.and(info.started()).map(elapsed),
-            has_kept_data: evidence.has_kept_data,
-            is_witnessed: evidence.is_witnessed,
-            restart_guard: None,
-            silent_address: evidence.silence.map(|(address, at)| (address, elapsed(at))),
-        })
-    }
-
-    /// With `failover=off`, even a replica may.
-    fn may_grant(&self, info: &ServerInfo) -> bool {
-        !info.is_replica() || self.failover == Failover::Off
-    }
-}
-
-impl Evidence {
-    /// Adds what a `later` handshake has shown of the same primary.
-    fn updated_by(self, later: &Self, info: &ServerInfo) -> Self {
-        // A server that the client knows by its run id needs no new pause. An earlier one lasts while the
-        // client still passes a silent address.
-        let silence = if info.run_id().is_empty() {
-            later.silence
-        } else {
-            later.silence.and(self.silence)
-        };
-        Self {
-            promotion: self.promotion.or_older(later.promotion),
-            silence,
-            ..self
-        }
-    }
-
-    /// Adds that the client has just seen this server take over.
-    fn witnessed(self, info: &ServerInfo) -> Self {
-        Self {
-            first: First::No,
-            is_witnessed: true,
-            promotion: self.promotion.witnessed(info.was_replica()),
-            ..self
-        }
-    }
 }
 
 impl State {
-    fn show_signs(&mut self) {
+    fn open_presence_sockets(&mut self) {
         let Some(server) = &self.first_met else {
             return;
         };
-        for client in self.unsigned.drain(..).filter_map(|it| it.upgrade()) {
+        for client in self.without_socket.drain(..).filter_map(|it| it.upgrade()) {
             client.0.lock().extend(server.presence_socket());
         }
     }
 }
 
-#[cfg(test)]
-mod tests;
+fn now() -> Instant {
+    TimerInstant::now().into()
+}

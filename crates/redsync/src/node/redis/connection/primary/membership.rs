@@ -120,11 +120,13 @@ impl Membership {
         shown: &ServerInfo,
         server: &Endpoint,
     ) -> Result<(), NodeFault> {
-        let expects_cluster = self.has_cluster_mode.fetch_or(shown.is_cluster, Relaxed);
+        let expects_cluster = self
+            .has_cluster_mode
+            .fetch_or(shown.facts.is_cluster, Relaxed);
         let is_seed = self
             .seeds()
             .contains(&server.host_and_port().unwrap_or_default());
-        if expects_cluster && shown.is_complete() && !shown.is_cluster && !is_seed {
+        if expects_cluster && shown.facts.is_complete() && !shown.facts.is_cluster && !is_seed {
             return Err(NodeFault::unreachable(
                 "that address belongs to a standalone server now",
             ));

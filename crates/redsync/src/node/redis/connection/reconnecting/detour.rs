@@ -54,7 +54,7 @@ pub(super) async fn end_detour(
         match dialled {
             Ok(new) if new.grants_no_locks => passed.retain(|it| Some(*it) != new.address),
             Ok(mut new) => {
-                new.evidence.ends_detour = dialler.leaves_a_primary(&new);
+                new.evidence.findings.leaves_fallback = dialler.leaves_a_primary(&new);
                 let old = old.upgrade()?;
                 return shared.upgrade()?.switch(&old, new).then_some(old);
             }

@@ -193,7 +193,7 @@ impl Shared {
             if !connections.give_up(gone, reason, fault, TimerInstant::now()) {
                 return;
             }
-            self.history.record_end();
+            self.dialler.watch.record_disconnect();
         }
         self.dialler.interrupt_waiters();
     }

@@ -18,6 +18,7 @@ use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::redis::dialect::replies;
 use crate::node::watch::Watch;
 use crate::node::{NodeFault, Uptime};
+use crate::protocol::server::Run;
 use crate::protocol::{PauseRule, ServerRun};
 use crate::runtime::cold::Cold;
 
@@ -34,7 +35,7 @@ impl ReconnectingConnection {
         if self.may_fail_over() {
             return;
         }
-        self.shared.dialler.watch.look_far_back();
+        self.shared.dialler.watch.check_first();
         if self.known_info().is_some_and(|known| known.is_replica()) {
             self.disconnect();
         }
@@ -53,11 +54,10 @@ impl ReconnectingConnection {
         }
 
         // The last INFO is available even if the connection has just broken.
-        let known = self.known_info()?;
-        self.shared
-            .was_genuine
-            .load(Ordering::Relaxed)
-            .then(|| known.uptime(TimerInstant::now()))
+        if !self.shared.was_genuine.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.shared.dialler.watch.uptime()
     }
 
     /// As [`known_uptime`](Self::known_uptime), but connects or sends INFO if necessary.
@@ -85,8 +85,9 @@ impl ReconnectingConnection {
             let Some(server_info) = self.shared.read_info(&connection).await? else {
                 return Ok(Uptime::Unknown);
             };
-            let recorded = self.shared.history.record_again(server_info);
-            Ok(recorded.uptime(TimerInstant::now()))
+            let watch = &self.shared.dialler.watch;
+            watch.record_reading(Some(server_info));
+            Ok(watch.uptime().unwrap_or(Uptime::Unknown))
         })
     }
 
@@ -100,7 +101,7 @@ impl ReconnectingConnection {
     /// Returns that evidence. `None` if no client pauses, or the server refuses INFO.
     #[inline]
     pub(crate) fn server_run(&self) -> Option<ServerRun> {
-        self.shared.dialler.watch.run()
+        self.shared.dialler.watch.describe()
     }
 
     /// Returns how often the server has been found to have lost leases.
@@ -121,24 +122,27 @@ impl ReconnectingConnection {
     ) -> Result<(), NodeFault> {
         let server_info = self.shared.read_info(connection).await?;
         let connections = self.shared.connections.lock();
-        if let Some(server_info) = server_info.filter(|_| connections.uses(connection)) {
-            let promoted = self.shared.history.record_again(server_info);
-            self.shared
-                .dialler
-                .watch
-                .record(promoted, Evidence::default());
+        if server_info.is_some() && connections.uses(connection) {
+            let watch = &self.shared.dialler.watch;
+            watch.record_handshake(server_info, Evidence::default());
         }
         Ok(())
     }
 
     /// Returns the latest INFO, without a round trip.
     pub(crate) fn known_info(&self) -> Option<Arc<ServerInfo>> {
-        self.shared.history.last()
+        self.shared.dialler.watch.info()
+    }
+
+    /// Applies `read` to the server's run, without a round trip. `None` if the server has refused INFO.
+    pub(crate) fn with_run<T>(&self, read: impl FnOnce(&Run) -> T) -> Option<T> {
+        self.shared.dialler.watch.with_run(read)
     }
 }
 
 impl Shared {
-    /// Sends INFO. Returns `None` if the server refuses it.
+    /// Sends INFO. Returns `None` if the server refuses it. The warnings and the silent address of the
+    /// handshake are kept.
     #[inline(never)]
     fn read_info<'a>(
         &'a self,
@@ -166,8 +170,14 @@ impl Shared {
             let stats = self.on_reply(connection, CoarseInstant::now(), stats.await)?;
             let stats = replies::text(Reply::read(stats, account)).unwrap_or_default();
 
-            Ok(ServerInfo::read(&answers, TimerInstant::now())
-                .map(|it| it.with_command_stats(&stats)))
+            let Some(mut info) = ServerInfo::read(&answers, TimerInstant::now()) else {
+                return Ok(None);
+            };
+            if let Some(last) = self.dialler.watch.info() {
+                info.health_warnings.clone_from(&last.health_warnings);
+                info.silent_address = last.silent_address;
+            }
+            Ok(Some(info.with_command_stats(&stats)))
         })
     }
 }

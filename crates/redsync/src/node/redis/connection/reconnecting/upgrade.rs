@@ -144,7 +144,7 @@ impl Shared {
         let (mut of_old, of_new) = tokio::join!(measure(old), measure(&new.connection));
         // The id from the handshake comes second, because a proxy may have changed servers since.
         if of_old.run_id.is_none() {
-            of_old.run_id = self.history.last().map(|it| it.run_id().to_owned());
+            of_old.run_id = self.dialler.watch.info().map(|it| it.run_id().to_owned());
         }
         of_new.may_replace(&of_old, limit).then_some(new)
     }
@@ -159,7 +159,7 @@ impl Shared {
         if !connections.upgrade(old, &new.connection, TimerInstant::now()) {
             return false;
         }
-        self.history.record_end();
+        self.dialler.watch.record_disconnect();
         self.record_server(&new);
         drop(connections);
 
