@@ -6,7 +6,9 @@ use redsync_testkit::{Front, Proxy, Quirk, RedisServer, ms, secs, servers, wait_
 use tokio::time::{Instant, sleep};
 
 use crate::support::network::{Condition, Network, simulate};
-use crate::support::{DEADLINE, Held, assert_contains, assert_free, cluster};
+use crate::support::{
+    DEADLINE, Held, assert_contains, assert_free, cluster, mutual_tls_config, tls_config,
+};
 
 #[test]
 fn a_new_client_goes_on_if_the_first_address_closes_without_a_reply() {
@@ -313,7 +315,9 @@ fn a_holder_returns_to_an_address_that_has_closed_after_a_tls_handshake() {
     let servers = [RedisServer::builder().tls().start(), RedisServer::start()];
     simulate(async |network| {
         network.set_localhost(&[&servers[0], &servers[1]]);
-        network.end_tls_as(&servers[0]);
+        for server in &servers {
+            network.end_tls(server, tls_config(&servers[0]));
+        }
         network.set(&servers[0], Condition::Closing);
         let locks = network.builder().urls("rediss://localhost?tls=insecure");
         let guard = locks.build().unwrap().mutex("name").lock().await.unwrap();
@@ -323,6 +327,48 @@ fn a_holder_returns_to_an_address_that_has_closed_after_a_tls_handshake() {
         sleep(secs(4)).await;
 
         assert!(!guard.is_valid() && servers[0].get("name").is_some());
+    });
+}
+
+#[test]
+fn a_client_does_not_go_on_after_either_side_has_refused_a_certificate() {
+    let servers = [(); 2].map(|()| RedisServer::builder().tls().start());
+    let [first, second] = &servers;
+    for (config, cause) in [
+        (tls_config(first), "invalid peer certificate"),
+        (mutual_tls_config(second), "client certificate"),
+    ] {
+        simulate(async |network| {
+            network.set_localhost(&[first, second]);
+            network.end_tls(first, config);
+            network.end_tls(second, tls_config(second));
+
+            let tried = network
+                .client(&second.tls_url())
+                .mutex("name")
+                .try_lock()
+                .await;
+
+            assert_contains(&tried.unwrap_err(), &[cause]);
+        });
+    }
+}
+
+#[test]
+fn the_name_of_sentinels_leads_past_one_that_refuses_a_certificate() {
+    let (refusing, primary) = (RedisServer::builder().tls().start(), RedisServer::start());
+    let sentinel = RedisServer::builder().sentinel_of("127.0.0.1", primary.port());
+    let sentinel = sentinel.start();
+    simulate(async |network| {
+        network.set_localhost(&[&refusing, &sentinel]);
+        network.end_tls(&refusing, mutual_tls_config(&refusing));
+        for server in [&sentinel, &primary] {
+            network.end_tls(server, tls_config(&refusing));
+        }
+
+        let locks = network.client("rediss+sentinel://localhost/main?tls=insecure");
+
+        assert_free(&locks.mutex("name")).await;
     });
 }
 

@@ -35,6 +35,7 @@ use redsync::node::{IntoNodes, IntoUrls, MemoryNode};
 use redsync::{Builder, LockOptions, Mutex, Redsync, Wait};
 use redsync_testkit::{RedisServer, Stopwatch, secs, wait_until};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+use rustls::server::{WebPkiClientVerifier, danger::ClientCertVerifier};
 
 #[allow(unused_imports, reason = "each test program uses a part of them")]
 pub(crate) use self::checks::{
@@ -239,11 +240,28 @@ pub(crate) fn assert_contains(text: &(impl Display + ?Sized), parts: &[&str]) {
 
 /// Returns the settings for a proxy that ends TLS with the certificate of `server`.
 pub(crate) fn tls_config(server: &RedisServer) -> Arc<rustls::ServerConfig> {
+    tls_config_with(server, WebPkiClientVerifier::no_client_auth())
+}
+
+/// As [`tls_config`], but it requires a client certificate.
+pub(crate) fn mutual_tls_config(server: &RedisServer) -> Arc<rustls::ServerConfig> {
+    let authority = CertificateDer::from_pem_file(server.dir().join("ca.pem"));
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(authority.unwrap()).unwrap();
+    #[expect(deprecated, reason = "the library uses ring too")]
+    let verifier = WebPkiClientVerifier::builder(roots.into()).build();
+    tls_config_with(server, verifier.unwrap())
+}
+
+fn tls_config_with(
+    server: &RedisServer,
+    clients: Arc<dyn ClientCertVerifier>,
+) -> Arc<rustls::ServerConfig> {
     let certificate = CertificateDer::from_pem_file(server.dir().join("server.pem"));
     let key = PrivateKeyDer::from_pem_file(server.dir().join("server.key"));
     #[expect(deprecated, reason = "the library uses ring too")]
     let config = rustls::ServerConfig::builder()
-        .with_no_client_auth()
+        .with_client_cert_verifier(clients)
         .with_single_cert(vec![certificate.unwrap()], key.unwrap());
     Arc::new(config.unwrap())
 }

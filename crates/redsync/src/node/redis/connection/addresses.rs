@@ -6,6 +6,7 @@
 //! | an address | the dial | afterwards |
 //! | --- | --- | --- |
 //! | is a primary, even one that refuses the handshake | ends there | |
+//! | refuses the client's certificate, or shows one that the client refuses | ends there | |
 //! | refuses the connection, or is a replica | skips it | |
 //! | closes without a reply | skips it | The client returns to it, if it has used it or spoken TLS with it. |
 //! | accepts, and stays silent | skips it after a while | The client pauses, and returns to it. |
@@ -26,6 +27,7 @@ use super::handshake::HandshakeMode;
 use super::stream::FirstBytes;
 use crate::node::NodeFault;
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::dialect::faults::is_certificate_refused;
 use crate::node::redis::dialect::info::ServerInfo;
 use crate::runtime::cold::Cold;
 use crate::sync::Mutex;
@@ -134,7 +136,7 @@ impl Dialler {
             let searching = self.search(endpoint, others, better_than);
             match self.lookups.timeout(OTHERS_TIMEOUT, searching).await {
                 Some(Outcome::Final(Ok(next))) => match addresses.accepted() {
-                    Some(closing) if !addresses.has_reply() => Outcome::Final(
+                    Some(closing) if !addresses.has_answered() => Outcome::Final(
                         self.pass_closing(closing, &addresses, next)
                             .map_or(first, Ok),
                     ),
@@ -155,14 +157,14 @@ impl Dialler {
         let Some(former_primary) = &self.former_primary else {
             return match greeted {
                 Ok(greeted) => greeted.grants_no_locks,
-                Err(_) => !addresses.has_reply() || addresses.is_replica(),
+                Err(_) => !addresses.has_answered() || addresses.is_replica(),
             };
         };
 
         // This dialler only probes a former primary. It wants that server even as a replica, and while it restarts.
         match greeted {
             Ok(greeted) => greeted.grants_no_locks && greeted.run_id() != former_primary,
-            Err(_) => !addresses.has_reply() && !self.has_used(addresses.accepted()),
+            Err(_) => !addresses.has_answered() && !self.has_used(addresses.accepted()),
         }
     }
 
@@ -297,6 +299,8 @@ struct State {
     is_replica: bool,
     /// True if an address has completed a TLS handshake.
     has_spoken_tls: bool,
+    /// True if either side has refused the other's certificate.
+    has_refused_certificate: bool,
 }
 
 impl Addresses {
@@ -352,6 +356,11 @@ impl Addresses {
         self.0.lock().has_spoken_tls = true;
     }
 
+    /// Records the `error` that has ended a connection, on which the server has sent these `first` bytes.
+    pub(super) fn record_error(&self, error: &io::Error, first: &[u8]) {
+        self.0.lock().has_refused_certificate |= is_certificate_refused(error, first);
+    }
+
     pub(super) fn record_role(&self, is_replica: bool) {
         self.0.lock().is_replica = is_replica;
     }
@@ -367,6 +376,12 @@ impl Addresses {
             .received
             .iter()
             .any(|it| !it.read().is_empty())
+    }
+
+    /// SAFETY RULE (protocol §5): a refused certificate counts as a reply. Clients that connected before
+    /// it was replaced, or that have other certificates, may hold leases at that address.
+    fn has_answered(&self) -> bool {
+        self.has_reply() || self.0.lock().has_refused_certificate
     }
 
     /// Returns the addresses for a handshake that skips the accepted one. `None` if no address has

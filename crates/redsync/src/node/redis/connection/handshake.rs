@@ -177,6 +177,7 @@ impl Handshake<'_> {
 
         let transport = connect(self.endpoint, self.addresses, &first, self.on_connected).await;
         let failed = |error: io::Error| {
+            self.addresses.record_error(&error, &first.read());
             Failure::Other(socket_fault(&error, &first.read(), has_tls, account))
         };
         let (wire, driver) = Multiplexer::new(transport.map_err(failed)?, Box::new(|_| ()));
@@ -195,11 +196,14 @@ impl Handshake<'_> {
                 Failure::Other(fault)
             }
         };
-        let on_broken =
-            |broken: RequestError| match connect_fault(&broken, &first.read(), has_tls, account) {
+        let on_broken = |broken: RequestError| {
+            // In TLS 1.3, a server refuses the client's certificate only after the client's handshake has ended.
+            self.addresses.record_error(&broken.cause, &first.read());
+            match connect_fault(&broken, &first.read(), has_tls, account) {
                 fault if fault.remedy().is_none() && is_closed(&broken) => Failure::Closed(fault),
                 fault => Failure::Other(fault),
-            };
+            }
+        };
 
         let commands = match (mode, self.fallback) {
             (HandshakeMode::KeysOnly, Some(fallback)) => std::slice::from_ref(fallback),

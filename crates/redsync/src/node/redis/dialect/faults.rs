@@ -35,6 +35,21 @@ pub(crate) fn is_closed(broken: &RequestError) -> bool {
     )
 }
 
+/// Returns true if TLS has failed because either side does not accept the other's certificate or key.
+#[cfg(feature = "tls")]
+pub(crate) fn is_certificate_refused(error: &io::Error, first: &[u8]) -> bool {
+    use crate::node::redis::config::tls::Failure;
+    !matches!(
+        Failure::from_io_error(error, first),
+        None | Some(Failure::NoTls)
+    )
+}
+
+#[cfg(not(feature = "tls"))]
+pub(crate) const fn is_certificate_refused(_: &io::Error, _: &[u8]) -> bool {
+    false
+}
+
 pub(crate) fn speaks_tls_fault() -> NodeFault {
     cannot_connect(SPEAKS_TLS.into())
 }
