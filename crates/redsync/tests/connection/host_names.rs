@@ -474,7 +474,7 @@ fn a_holder_keeps_its_lock_when_it_returns_to_another_address_of_its_server() {
 
 #[test]
 fn a_client_goes_on_past_a_replica_that_is_loading_but_not_past_a_primary() {
-    for (role, goes_on) in [("replica", true), ("master", false)] {
+    for (role, goes_on) in [("replica", true), ("slave", true), ("master", false)] {
         let servers = servers(2);
         simulate(async |network| {
             let hello: &str = format!("%1\r\n$4\r\nrole\r\n+{role}\r\n").leak();

@@ -229,9 +229,10 @@ impl Handshake<'_> {
                 // Envoy answers NOAUTH if it has a password, because it does not know HELLO.
                 Value::Error(_) => {}
                 reply => {
+                    // Dragonfly and Kvrocks say `slave`.
                     let role = field_value(&reply, "role");
                     self.addresses
-                        .record_role(role.is_some_and(|it| it == b"replica"));
+                        .record_role(role.is_some_and(|it| it == b"replica" || it == b"slave"));
                     hello = Some(reply);
                 }
             }
