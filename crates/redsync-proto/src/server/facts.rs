@@ -33,15 +33,18 @@ impl ServerFacts {
     /// Returns true if the server was a replica before, or is a primary that restarted with its data.
     /// `INFO` does not tell the two apart.
     pub fn has_former_history(&self) -> bool {
-        self.former_replication_id
-            .bytes()
-            .any(|digit| digit != b'0')
+        names_a_history(&self.former_replication_id)
     }
 
     /// Returns true if this is the process of an `earlier` reading, or has been its replica.
+    ///
+    /// Two hidden replication ids prove nothing. Two hidden run ids count as equal, because a holder could
+    /// otherwise never reach such a server through a second proxy.
     pub fn shares_history_with(&self, earlier: &Self) -> bool {
         let histories = [&self.replication_id, &self.former_replication_id];
-        self.run_id == earlier.run_id || histories.contains(&&earlier.replication_id)
+        let has_replicated = names_a_history(&earlier.replication_id)
+            && histories.contains(&&earlier.replication_id);
+        self.run_id == earlier.run_id || has_replicated
     }
 
     /// Returns true if the server's `later` counts prove that no command has changed its role since this reading.
@@ -98,6 +101,11 @@ pub struct CommandCounts {
     /// The statistics of `CONFIG RESETSTAT`, whose duration usually tells one reset from another.
     /// Redis 6 has only those of all `CONFIG` calls together.
     pub last_reset: Option<String>,
+}
+
+/// Returns false for a replication id that is empty or all zeros.
+fn names_a_history(replication_id: &str) -> bool {
+    replication_id.bytes().any(|digit| digit != b'0')
 }
 
 /// Two readings of one server's start time differ by less than this: the server counts in whole

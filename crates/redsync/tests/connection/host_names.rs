@@ -152,6 +152,29 @@ fn a_client_does_not_leave_an_address_that_it_has_used_for_an_unrelated_server()
 }
 
 #[test]
+fn a_holder_does_not_leave_for_an_unrelated_server_if_both_hide_their_replication_id() {
+    let zeros = "0000000000000000000000000000000000000000";
+    for hidden in [
+        Quirk::InfoWithout("master_replid"),
+        Quirk::InfoShows("master_replid", zeros),
+    ] {
+        let servers = servers(2);
+        let [own, unrelated] = [0, 1].map(|at| Front::before(&servers[at], &[hidden]));
+        simulate(async |network| {
+            network.set_localhost_ports(&[own.port(), unrelated.port()]);
+            let locks = network.builder().urls("redis://localhost").build().unwrap();
+            let _guard = locks.mutex("name").lock().await.unwrap();
+
+            network.set_port(own.port(), Condition::Closing);
+            network.set_one(0, Condition::Closing);
+            sleep(secs(4)).await;
+
+            assert_eq!(servers[1].get("name"), None, "{hidden:?}");
+        });
+    }
+}
+
+#[test]
 fn no_client_leaves_its_address_for_a_server_that_has_only_started_since() {
     let servers = servers(2);
     let young = [Quirk::InfoShows("uptime_in_seconds", "0")];

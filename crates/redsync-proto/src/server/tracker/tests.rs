@@ -301,6 +301,23 @@ fn a_server_shares_its_history_with_itself_and_its_former_primary() {
 }
 
 #[test]
+fn hidden_replication_ids_prove_no_shared_history() {
+    for hidden in ["", "000"] {
+        for (earlier, later, expected) in [
+            ("A", "B", false),
+            ("A", "A", true),
+            ("A+nameless", "B+nameless", true),
+        ] {
+            let [earlier, later] = [earlier, later].map(|step| ServerFacts {
+                replication_id: hidden.into(),
+                ..facts(Step(step), BEGIN)
+            });
+            assert_eq!(later.shares_history_with(&earlier), expected, "{later:?}");
+        }
+    }
+}
+
+#[test]
 fn events_name_each_cause() {
     use DataLoss::{Fallback, Flush, Promotion, Restart};
     let causes = [Fallback, Restart, Promotion, Flush];
