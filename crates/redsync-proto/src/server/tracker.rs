@@ -80,6 +80,14 @@ impl ServerTracker {
         loss
     }
 
+    /// Records a handshake in which the server has refused `INFO`, and the client has skipped no silent address.
+    /// It shows only that an earlier silence is over.
+    pub fn record_blind_handshake(&mut self) {
+        if let Some(primary) = &mut self.primary {
+            primary.silence = None;
+        }
+    }
+
     /// Records a reading on a connection that is already in use. Behind a proxy, it may show another server.
     ///
     /// That changes the [`run`](Self::run), but starts no quarantine: a proxy that alternates between servers

@@ -227,6 +227,25 @@ fn a_new_client_gets_its_lock_past_a_silent_address_after_the_pause() {
 }
 
 #[test]
+fn without_info_the_pause_ends_once_the_silent_address_answers() {
+    let server = RedisServer::builder().user("default", "secret", "~* &* +@all -info");
+    let server = server.start();
+    let zone = Proxy::before(&server);
+    simulate(async |network| {
+        network.set_localhost_ports(&[server.port(), zone.port()]);
+        network.set(&server, Condition::Frozen);
+        let locks = network.builder().urls("redis://:secret@localhost").build();
+        let mutex = locks.unwrap().mutex("name").expiry(secs(30));
+        assert_contains(&mutex.lock_now().await.unwrap_err(), &["not answer at"]);
+
+        network.heal();
+        sleep(secs(1)).await;
+
+        assert_free(&mutex).await;
+    });
+}
+
+#[test]
 fn a_client_without_info_pauses_past_an_address_that_it_has_used_and_that_closes() {
     let server = || RedisServer::builder().user("default", "secret", "~* &* +@all -info");
     let servers = [server().start(), server().start()];

@@ -2,8 +2,9 @@
 //!
 //! A row has steps, one second apart, and the result after the last. A step is a handshake with a server, or:
 //! `flush`, which the server announces; `close`, the end of a connection; `wait`, for a minute; `discard`, of the
-//! findings; `not-first`. A capital letter is a primary that has run for 500 s, and a small one is the same process
-//! as a replica. The words after `+` are what else the handshake shows: see `facts` and `findings`.
+//! findings; `not-first`; `blind`, a handshake without `INFO`. A capital letter is a primary that has run for 500 s,
+//! and a small one is the same process as a replica. The words after `+` are what else the handshake shows: see
+//! `facts` and `findings`.
 
 use super::*;
 use crate::Uptime;
@@ -139,6 +140,8 @@ fn a_silent_address_counts_only_on_the_way_to_an_unknown_server() {
         ("A B+silent", "Restart: young witnessed silent"),
         ("A+nameless A+nameless+silent", "old silent"),
         ("A+nameless+silent A+nameless", "old"),
+        ("A+nameless+ageless+silent blind", ""),
+        ("A B+silent blind", "young witnessed"),
     ]);
 }
 
@@ -383,6 +386,7 @@ fn play(steps: &str) -> Client {
             "close" => tracker.record_disconnect(now),
             "wait" => now = now + 59 * SECOND,
             "discard" => tracker.discard_findings(),
+            "blind" => tracker.record_blind_handshake(),
             "not-first" => tracker.record_not_first(),
             _ if step.has("proxy") => tracker.record_reading(facts(step, now), now),
             _ => loss = tracker.record_handshake(facts(step, now), findings(step, now), now),

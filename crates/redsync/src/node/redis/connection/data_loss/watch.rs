@@ -152,6 +152,8 @@ impl ServerWatch {
         let mut state = self.state.lock();
         state.info = info.map(Arc::new);
         let Some(info) = state.info.clone() else {
+            // A dial that has skipped a silent address always has an INFO, if only an empty one.
+            state.tracker.record_blind_handshake();
             return;
         };
 
