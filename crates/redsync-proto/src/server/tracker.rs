@@ -54,7 +54,7 @@ impl ServerTracker {
         }
 
         let has_missed_flush = self.count_flushes(&run.facts, findings.announces_flushes);
-        let found = Primary::new(run, findings, now);
+        let found = Primary::new(run, findings);
         let (primary, loss) = match self.primary.take() {
             // The same primary as before.
             Some(known) if found.run.continues(&known.run) => {
@@ -217,9 +217,9 @@ pub struct Findings {
     pub announces_flushes: bool,
     /// True if the client returns from a fallback address, which has led it to another primary.
     pub leaves_fallback: bool,
-    /// An address of the same name that the client has skipped, because it did not answer. It may lead to
-    /// another server, with leases of its own.
-    pub silent_address: Option<SocketAddr>,
+    /// An address of the same name that the client has skipped, because it did not answer, and when. It may
+    /// lead to another server, with leases of its own.
+    pub silence: Option<(SocketAddr, Instant)>,
 }
 
 /// When a primary was promoted.
@@ -289,7 +289,7 @@ struct Primary {
 }
 
 impl Primary {
-    fn new(run: Run, findings: Findings, now: Instant) -> Self {
+    fn new(run: Run, findings: Findings) -> Self {
         Self {
             run,
             is_local: findings.is_local,
@@ -297,7 +297,7 @@ impl Primary {
             promotion: findings.promotion,
             has_kept_data: findings.has_kept_data,
             is_witnessed: false,
-            silence: findings.silent_address.map(|address| (address, now)),
+            silence: findings.silence,
         }
     }
 

@@ -227,6 +227,61 @@ fn a_new_client_gets_its_lock_past_a_silent_address_after_the_pause() {
 }
 
 #[test]
+fn a_new_client_that_would_pause_waits_for_a_first_address_that_answers_within_2_s() {
+    let servers = servers(2);
+    simulate(async |network| {
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        network.set(&servers[0], Condition::Frozen);
+        let locks = network.builder().urls("redis://localhost").build().unwrap();
+        let answering = async {
+            sleep(ms(1_900)).await;
+            network.heal();
+        };
+
+        tokio::join!(assert_locks_on(&locks, &servers[0]), answering);
+    });
+}
+
+#[test]
+fn a_client_that_would_not_pause_leaves_a_silent_address_after_half_a_second() {
+    let server = RedisServer::start();
+    let zone = Proxy::before(&server);
+    simulate(async |network| {
+        network.set_localhost_ports(&[server.port(), zone.port()]);
+        let knows_the_server = network.builder().urls("redis://localhost").build().unwrap();
+        assert_free(&knows_the_server.mutex("name")).await;
+        network.set_open(&server, Condition::Closing);
+        network.set_new(&server, Condition::Frozen);
+        sleep(ms(10)).await;
+
+        for locks in [knows_the_server, network.client("redis://localhost")] {
+            let began = Instant::now();
+            let guard = locks.mutex("name").lock().await.unwrap();
+            assert!(began.elapsed() < secs(1), "{:?}", began.elapsed());
+            guard.unlock().await.unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_new_client_waits_longer_only_for_the_first_of_its_addresses() {
+    for first in [Condition::Frozen, Condition::Closing] {
+        let servers = servers(3);
+        simulate(async |network| {
+            network.set_localhost(&[&servers[0], &servers[1], &servers[2]]);
+            network.set(&servers[0], first);
+            network.set(&servers[1], Condition::Frozen);
+            network.set(&servers[2], Condition::RoundTrip(ms(200)));
+            let locks = network.builder().urls("redis://localhost").build().unwrap();
+
+            let _guard = locks.mutex("name").wait(secs(30)).lock().await.unwrap();
+
+            assert!(servers[2].get("name").is_some());
+        });
+    }
+}
+
+#[test]
 fn without_info_the_pause_ends_once_the_silent_address_answers() {
     let server = RedisServer::builder().user("default", "secret", "~* &* +@all -info");
     let server = server.start();

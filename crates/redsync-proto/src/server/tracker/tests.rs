@@ -446,7 +446,9 @@ fn findings(step: Step<'_>, now: Instant) -> Findings {
         has_kept_data: step.has("kept"),
         announces_flushes: step.has("hears"),
         leaves_fallback: step.has("returns"),
-        silent_address: step.has("silent").then(|| ([10, 0, 0, 1], 6379).into()),
+        silence: step
+            .has("silent")
+            .then(|| (([10, 0, 0, 1], 6379).into(), now)),
     }
 }
 

@@ -20,11 +20,12 @@ use std::net::SocketAddr;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::dial::{DIAL_AGAIN, Dialled, Dialler, Greeted};
 use super::handshake::HandshakeMode;
 use super::stream::FirstBytes;
+use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::dialect::faults::is_certificate_refused;
@@ -75,8 +76,9 @@ pub(super) async fn first_to_answer<T>(
 #[derive(Clone, Debug, Default)]
 pub(super) struct Detour {
     pub(super) passed: Vec<SocketAddr>,
-    /// The first of them whose server may be alive, with leases. The client then pauses as after a restart.
-    pub(super) silent: Option<SocketAddr>,
+    /// The first of them whose server may be alive, with leases, and when the dial had found another.
+    /// From then on, the client pauses as after a restart.
+    pub(super) silent: Option<(SocketAddr, TimerInstant)>,
 }
 
 /// The last primary that a client has used.
@@ -105,24 +107,34 @@ impl Dialler {
         addresses: Addresses,
         better_than: Option<HandshakeMode>,
     ) -> Result<Greeted, NodeFault> {
+        // A new client would get no lock at another address until its quarantine has ended.
+        let is_new = self.used_primary.lock().is_none();
+        let grace = if is_new && self.watch.has_quarantine() {
+            GRACE_BEFORE_QUARANTINE
+        } else {
+            Duration::ZERO
+        };
+
         let (Outcome::Final(greeted) | Outcome::Useless(greeted)) =
-            self.search(endpoint, addresses, better_than).await;
+            self.search(endpoint, addresses, better_than, grace).await;
         greeted
     }
 
     /// Greets the first address that accepts a connection, and searches the others if that one is of no use.
+    /// If it is silent, it may still answer during the `grace`. The others get none, so that the dial ends in time.
     #[inline(never)]
     fn search<'a>(
         &'a self,
         endpoint: &'a Endpoint,
         addresses: Addresses,
         better_than: Option<HandshakeMode>,
+        grace: Duration,
     ) -> Cold<'a, Outcome> {
         Box::pin(async move {
             let first = tokio::select! {
                 biased;
                 first = self.greet(endpoint, &addresses, better_than) => first,
-                Some(next) = self.pass_silence(endpoint, &addresses, better_than) => {
+                Some(next) = self.pass_silence(endpoint, &addresses, better_than, grace) => {
                     return Outcome::Final(Ok(next));
                 }
             };
@@ -133,7 +145,7 @@ impl Dialler {
                 return Outcome::Useless(first);
             };
 
-            let searching = self.search(endpoint, others, better_than);
+            let searching = self.search(endpoint, others, better_than, Duration::ZERO);
             match self.lookups.timeout(OTHERS_TIMEOUT, searching).await {
                 Some(Outcome::Final(Ok(next))) => match addresses.accepted() {
                     Some(closing) if !addresses.has_answered() => Outcome::Final(
@@ -177,6 +189,7 @@ impl Dialler {
         endpoint: &Endpoint,
         addresses: &Addresses,
         better_than: Option<HandshakeMode>,
+        grace: Duration,
     ) -> Option<Greeted> {
         let is_guarded = self.address.failover.is_possible();
         if self.former_primary.is_some() || (is_guarded && self.used_primary.lock().is_none()) {
@@ -189,8 +202,9 @@ impl Dialler {
                 break address;
             }
         };
+        let end_of_grace = Instant::now() + grace;
         let searched = self
-            .search(endpoint, addresses.others()?, better_than)
+            .search(endpoint, addresses.others()?, better_than, Duration::ZERO)
             .await;
         let Outcome::Final(Ok(mut next)) = searched else {
             return None;
@@ -202,7 +216,8 @@ impl Dialler {
         // If one server has stalled behind both addresses, they answer together.
         sleep(HEAD_START).await;
         next.detour.passed.push(silent);
-        next.detour.silent = Some(silent);
+        next.detour.silent = Some((silent, TimerInstant::now()));
+        sleep_until(end_of_grace).await;
         Some(next)
     }
 
@@ -224,7 +239,7 @@ impl Dialler {
         }
         // Without a run id, a client cannot tell whether it has left its server.
         if next.run_id().is_empty() && is_used {
-            next.detour.silent = Some(closing);
+            next.detour.silent = Some((closing, TimerInstant::now()));
         }
         self.may_leave(closing, &next).then_some(next)
     }
@@ -399,6 +414,10 @@ impl Addresses {
 
 /// Short enough for a wait of 50 ms to get its lock beside a dead first address.
 const HEAD_START: Duration = Duration::from_millis(20);
+
+/// How much longer a new client waits for a silent first address, if leaving it starts a quarantine. The
+/// address then has 2 s in all, which leaves the dial 1 s to finish at another.
+const GRACE_BEFORE_QUARANTINE: Duration = Duration::from_millis(1_500);
 
 /// The time for a name's other addresses, if its first is useless. After that, the dial still has time
 /// to report what is wrong with the first.

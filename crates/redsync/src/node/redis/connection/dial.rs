@@ -343,7 +343,8 @@ impl Dialler {
             evidence = self.watch.examine(open, reached, answers, account).await?;
         }
 
-        if let Some(silent) = detour.silent {
+        if let Some((silent, since)) = detour.silent {
+            evidence.findings.silence = Some((silent, since.into()));
             server_info.get_or_insert_default().record_silence(silent);
         }
 

@@ -161,12 +161,10 @@ impl ServerWatch {
         if !state.tracker.is_first() {
             state.assumed_first = evidence.assumed_first;
         }
-        let findings = Findings {
-            silent_address: info.silent_address,
-            ..evidence.findings
-        };
         let facts = info.facts.clone();
-        let loss = state.tracker.record_handshake(facts, findings, now());
+        let loss = state
+            .tracker
+            .record_handshake(facts, evidence.findings, now());
         drop(state);
 
         if let Some(loss) = loss {
@@ -248,6 +246,11 @@ impl ServerWatch {
         let left = rule.pause(self.describe(), Uptime::Unbroken).left()?;
         let is_at_replica = self.state.lock().tracker.is_at_replica();
         (!is_at_replica && self.watchers().any(|(it, _)| it.lacks_quorum(rule))).then_some(left)
+    }
+
+    /// Returns true if any client applies a quarantine.
+    pub(crate) fn has_quarantine(&self) -> bool {
+        self.state.lock().mode > Some(PauseMode::Off)
     }
 
     pub(crate) fn notices(&self) -> u32 {
