@@ -169,6 +169,36 @@ async fn a_local_server_pauses_while_a_guard_from_before_its_restart_lives() {
 }
 
 #[test]
+fn a_name_is_local_only_if_all_its_addresses_are() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let url = format!("redis://localhost:{}", server.port());
+        let mutex = || network.builder().urls(&url).build().unwrap().mutex("name");
+        assert_free(&mutex()).await;
+
+        network.add_remote_address(&server);
+
+        assert!(pause_of(&mutex().expiry(LONG)).await.is_some());
+    });
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: abstract sockets")]
+fn a_client_whose_name_is_only_partly_local_still_shows_a_restart_to_local_clients() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        network.add_remote_address(&server);
+        let by_name = network.client(&format!("redis://localhost:{}", server.port()));
+        assert_free(&by_name.mutex("name")).await;
+
+        server.restart();
+
+        let local = network.builder().urls(server.url()).build().unwrap();
+        assert!(pause_of(&local.mutex("name").expiry(LONG)).await.is_some());
+    });
+}
+
+#[test]
 fn a_client_that_reconnects_to_another_run_id_waits_although_the_uptime_is_hidden() {
     let server = RedisServer::start();
     let front = Front::before(&server, &[Quirk::InfoWithout("uptime_in_seconds")]);

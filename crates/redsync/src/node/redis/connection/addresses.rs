@@ -45,6 +45,12 @@ pub(super) fn in_fixed_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> 
     addresses
 }
 
+/// Returns true for a loopback address. A connection to 0.0.0.0 goes to loopback too.
+pub(super) const fn is_local(address: SocketAddr) -> bool {
+    let ip = address.ip().to_canonical();
+    ip.is_loopback() || ip.is_unspecified()
+}
+
 /// Returns the first connection that is accepted. The `first` address has a head start.
 pub(super) async fn first_to_answer<T>(
     mut first: Cold<'static, io::Result<T>>,
@@ -304,6 +310,8 @@ pub(crate) struct Addresses(Mutex<State>);
 struct State {
     /// If there are any, the name's other addresses are left out.
     permitted: Vec<SocketAddr>,
+    /// True if the lookup has found an address that is not local, even one that is left out.
+    has_remote_address: bool,
     /// In the order in which they are tried. Empty before the lookup.
     candidates: Vec<SocketAddr>,
     /// The address that has accepted the handshake's latest connection.
@@ -336,9 +344,11 @@ impl Addresses {
         }))
     }
 
-    /// Returns the candidates among the addresses that a lookup has `found`.
-    pub(super) fn permitted(&self, mut found: Vec<SocketAddr>) -> Vec<SocketAddr> {
-        let permitted = &self.0.lock().permitted;
+    /// Records the addresses that a lookup has `found`, and returns the candidates among them.
+    pub(super) fn record_lookup(&self, mut found: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let mut state = self.0.lock();
+        state.has_remote_address = !found.iter().copied().all(is_local);
+        let permitted = &state.permitted;
         found.retain(|address| permitted.is_empty() || permitted.contains(address));
         found
     }
@@ -364,6 +374,10 @@ impl Addresses {
 
     pub(super) fn accepted(&self) -> Option<SocketAddr> {
         self.0.lock().accepted
+    }
+
+    pub(super) fn has_remote_address(&self) -> bool {
+        self.0.lock().has_remote_address
     }
 
     #[cfg(feature = "tls")]
@@ -408,7 +422,11 @@ impl Addresses {
         if candidates.is_empty() {
             return None;
         }
-        Some(Self::only(candidates))
+        Some(Self(Mutex::new(State {
+            candidates,
+            has_remote_address: self.has_remote_address(),
+            ..State::default()
+        })))
     }
 }
 

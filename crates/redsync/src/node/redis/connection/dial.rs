@@ -18,7 +18,7 @@ use super::addresses::{Addresses, Detour, UsedPrimary};
 use super::capabilities::Capabilities;
 use super::data_loss::epoch::{EpochSource, PrimaryEpoch};
 use super::data_loss::predecessor::Predecessors;
-use super::data_loss::watch::{Evidence, ServerWatch};
+use super::data_loss::watch::{Evidence, Peer, ServerWatch};
 use super::databases::follow_scripts;
 use super::flushes::Tracking;
 use super::greeting::Greeting;
@@ -101,6 +101,8 @@ pub(super) struct Greeted {
     /// The reply to `INFO stats`, or empty.
     statistics: String,
     address: Option<SocketAddr>,
+    /// See [`Peer::has_remote_address`].
+    has_remote_address: bool,
     /// True for a replica, unless it accepts writes and the URL has `failover=off`.
     pub(super) grants_no_locks: bool,
     may_track: bool,
@@ -322,6 +324,7 @@ impl Dialler {
             mut server_info,
             statistics,
             address,
+            has_remote_address,
             grants_no_locks,
             detour,
             ..
@@ -339,8 +342,13 @@ impl Dialler {
         let mut evidence = Evidence::default();
         if let Some(info) = &server_info {
             let (open, account) = (&mut established.open, &self.address.account);
-            let (reached, answers) = ((&endpoint, address), (info, &*statistics));
-            evidence = self.watch.examine(open, reached, answers, account).await?;
+            let peer = Peer {
+                endpoint: &endpoint,
+                address,
+                has_remote_address,
+            };
+            let examining = self.watch.examine(open, peer, info, &statistics, account);
+            evidence = examining.await?;
         }
 
         if let Some((silent, since)) = detour.silent {
@@ -428,8 +436,7 @@ impl Dialler {
                     fault
                 }
             })?;
-            self.read_greeting(established, endpoint, addresses.accepted())
-                .await
+            self.read_greeting(established, endpoint, addresses).await
         })
     }
 
@@ -438,7 +445,7 @@ impl Dialler {
         &self,
         mut established: Established,
         endpoint: &Endpoint,
-        address: Option<SocketAddr>,
+        addresses: &Addresses,
     ) -> Result<Greeted, NodeFault> {
         let account = &self.address.account;
         let (open, mode) = (&mut established.open, established.mode);
@@ -491,7 +498,8 @@ impl Dialler {
             established,
             capabilities,
             server_info,
-            address,
+            address: addresses.accepted(),
+            has_remote_address: addresses.has_remote_address(),
             grants_no_locks: is_replica && (!may_use_replica || info::is_read_only(replication)),
             statistics: greeting.statistics,
             detour: Detour::default(),

@@ -139,7 +139,7 @@ async fn connect_tcp(
 ) -> io::Result<(Socket, SocketAddr)> {
     let candidates = match addresses.candidates() {
         Some(candidates) => candidates,
-        None => addresses.permitted(LatencyEstimate::step(resolve(host, port)).await?),
+        None => addresses.record_lookup(LatencyEstimate::step(resolve(host, port)).await?),
     };
     let Some((first, others)) = candidates.split_first() else {
         return Err(io::Error::other("no address found for host"));

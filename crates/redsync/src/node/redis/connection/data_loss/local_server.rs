@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::connection::addresses::is_local;
 use crate::sync::Mutex;
 use crate::sys::presence::{self, PresenceSocket};
 
@@ -25,10 +26,8 @@ impl LocalServer {
             let real = std::fs::canonicalize(path);
             real.as_deref().unwrap_or(path).display().to_string()
         } else {
-            // One server may listen on all loopback addresses, so only the port counts. A connection to
-            // 0.0.0.0 goes to loopback too.
-            let (ip, port) = (peer?.ip().to_canonical(), peer?.port());
-            (ip.is_loopback() || ip.is_unspecified()).then(|| port.to_string())?
+            // One server may listen on all loopback addresses, so only the port counts.
+            peer.filter(|peer| is_local(*peer))?.port().to_string()
         };
 
         // A socket's name has room for 107 bytes.

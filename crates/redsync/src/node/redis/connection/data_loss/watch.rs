@@ -47,6 +47,16 @@ struct State {
     notices: u32,
 }
 
+/// Where a connection leads.
+#[derive(Clone, Copy)]
+pub(crate) struct Peer<'a> {
+    pub(crate) endpoint: &'a Endpoint,
+    /// `None` for a Unix socket.
+    pub(crate) address: Option<SocketAddr>,
+    /// True if any address of the endpoint's name is not local.
+    pub(crate) has_remote_address: bool,
+}
+
 /// What one handshake has shown besides INFO.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Evidence {
@@ -99,13 +109,14 @@ impl ServerWatch {
         needs_more
     }
 
-    /// Examines a new connection to `endpoint`, which has reached `peer`. `stats` is its reply to
-    /// `INFO stats`. A server that was always a primary usually gets no further request.
+    /// Examines a new connection to `peer`. `stats` is its reply to `INFO stats`. A server that was always
+    /// a primary usually gets no further request.
     pub(crate) async fn examine(
         &self,
         open: &mut RawConnection,
-        (endpoint, peer): (&Endpoint, Option<SocketAddr>),
-        (info, stats): (&ServerInfo, &str),
+        peer: Peer<'_>,
+        info: &ServerInfo,
+        stats: &str,
         account: &Account,
     ) -> Result<Evidence, NodeFault> {
         let (mode, prefix, local) = {
@@ -113,7 +124,7 @@ impl ServerWatch {
             let (Some(mode), true) = (state.mode, state.tracker.may_grant(&info.facts)) else {
                 return Ok(Evidence::default());
             };
-            let local = LocalServer::at(endpoint, peer, info.run_id());
+            let local = LocalServer::at(peer.endpoint, peer.address, info.run_id());
             if state.first_met.is_none() {
                 state.first_met.clone_from(&local);
             }
@@ -123,7 +134,11 @@ impl ServerWatch {
 
         let mut findings = Findings::default();
         let mut assumed_first = None;
-        if let Some(server) = local {
+        // SAFETY RULE (protocol §10): other machines may hold leases by the name's remote address. The
+        // presence socket is open all the same, for the clients that use loopback.
+        if let Some(server) = local
+            && !peer.has_remote_address
+        {
             // The check is slow, so it is left out if its result can start no quarantine.
             let outlasts_quarantine = |start| now().saturating_since(start) > PauseRule::LONGEST;
             let needs_check = match mode {
