@@ -142,7 +142,7 @@ mod tests {
                 "\"colour\" is not one of its parameters; redsync takes db, user, password",
             ),
             ("redis://h/?failover=5", "on, off"),
-            ("redis://h/?replicas=0", "1 or more"),
+            ("redis://h/?replicas=-1", "the number of replicas"),
             ("redis+sentinel://a,b", "names no primary"),
             ("redis+cluster://a,b/1", "only in database 0"),
             ("redis+cluster://", "names no host"),

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use redsync::clock::{DrivenClock, TokioClock};
-use redsync::node::Node;
-use redsync::redis::RedisNode;
+use redsync::node::{Expiry, Node};
+use redsync::redis::{Finding, RedisNode};
 use redsync::{ErrorKind, LockName, Once, Redsync, Wait};
-use redsync_testkit::{Front, Proxy, RedisServer, ms, secs, wait_until};
+use redsync_testkit::{Front, Proxy, Quirk, RedisServer, ms, secs, wait_until};
 use tokio::task::JoinHandle;
 
 use crate::support::put_back::{EVENTS, LONG, still_client};
@@ -458,4 +458,86 @@ async fn a_replica_that_lags_by_seconds_confirms_the_record() {
     let [job, _] = payments(&client_for([primary.url()]));
 
     assert!(job.wait(secs(60)).begin().await.unwrap().is_some());
+}
+
+/// Returns a provider's address, at which `INFO` lists a placeholder whether or not there is a replica.
+fn with_placeholder(primary: &RedisServer) -> Front {
+    let quirks = [
+        Quirk::InfoShows("connected_slaves", "1"),
+        Quirk::InfoWithout("slave0"),
+        Quirk::InfoAdds("slave0:ip=0.0.0.0,port=0,state=online,offset=0,lag=0"),
+    ];
+    Front::before(primary, &quirks)
+}
+
+async fn finding(url: &str, kind: &str) -> Option<Finding> {
+    let node = RedisNode::open(url).unwrap();
+    let examined = node.examine(Expiry::new(secs(8)).unwrap(), None, false);
+    let findings = examined.await.unwrap().findings;
+    findings.into_iter().find(|it| it.kind == kind)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn behind_a_placeholder_only_wait_confirms_the_record() {
+    let (primary, replica) = with_replica(RedisServer::start());
+    let front = with_placeholder(&primary);
+    let [job, _] = payments(&client_for([front.url()]));
+
+    replica.pause();
+    // In this time, a replica at offset 0 passes for one that loads.
+    let error = job.clone().wait(secs(3)).begin().await.unwrap_err();
+    assert_contains(&error, &["0 of its 1 replicas"]);
+    replica.resume();
+
+    assert!(job.wait(DEADLINE).begin().await.unwrap().is_some());
+    assert!(has_record(&replica));
+    assert_eq!(finding(&front.url(), "unconfirmed_jobs").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_placeholder_is_not_awaited_if_wait_is_missing_or_denied() {
+    for refusal in [
+        "ERR unknown command 'wait', with args beginning with: ",
+        "NOPERM User app has no permissions to run the 'wait' command",
+    ] {
+        let server = RedisServer::start();
+        let front = with_placeholder(&server);
+        front.refuse_from_now("WAIT", refusal);
+        let [job, _] = payments(&client_for([front.url()]));
+
+        assert!(job.begin().await.unwrap().is_some(), "{refusal}");
+        assert_eq!(finding(&front.url(), "unconfirmed_jobs").await, None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_placeholder_without_a_replica_stops_the_job_until_the_url_says_so() {
+    let server = RedisServer::start();
+    let front = with_placeholder(&server);
+    let [job, _] = payments(&client_for([front.url()]));
+
+    let error = job.wait(secs(3)).begin().await.unwrap_err();
+    assert_contains(&error, &["add replicas=0"]);
+    let note = finding(&front.url(), "unconfirmed_jobs").await.unwrap();
+    assert_contains(&note.fix.unwrap(), &["add replicas=0"]);
+
+    let url = front.url() + "?replicas=0";
+    let [job, _] = payments(&client_for([url.clone()]));
+    assert!(job.begin().await.unwrap().is_some());
+    for kind in [
+        "unconfirmed_jobs",
+        "unawaited_replica",
+        "unguarded_failover",
+    ] {
+        assert_eq!(finding(&url, kind).await, None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_doctor_warns_of_a_replica_that_the_url_denies() {
+    let (primary, _replica) = with_replica(RedisServer::start());
+
+    let warning = finding(&(primary.url() + "?replicas=0"), "unawaited_replica").await;
+
+    assert_contains(&warning.unwrap().fix.unwrap(), &["remove replicas=0"]);
 }

@@ -100,6 +100,7 @@ impl RedisNode {
     /// | `sentinel_user`, `sentinel_password`, `sentinel_password_file` | The login to the sentinels. |
     /// | `restart_guard=on`, `restart_guard=off` | As [`Builder::restart_guard`](crate::Builder::restart_guard), unless that is set. |
     /// | `replicas=N` | A lease counts only once N replicas have it. If these are all replicas, a failover loses no lease. |
+    /// | `replicas=0` | The server has no replica, although it lists one. An at-most-once job then awaits none. |
     /// | `failover=on` | Another server may take over the address, as with a provider's primary endpoint. It is on for sentinels and clusters; see [`Builder::max_expiry`](crate::Builder::max_expiry). |
     /// | `failover=3s` | Also says how long a former primary may go on granting locks. By default, the node reads this from the server's `min-replicas-max-lag`, which counts as at least 10 s while the server ignores it. |
     ///

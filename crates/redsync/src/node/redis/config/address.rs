@@ -30,6 +30,8 @@ pub(crate) struct Address {
     pub(crate) failover: Failover,
     /// How many replicas must confirm a lease before it counts.
     pub(crate) replicas: u32,
+    /// True if the URL says `replicas=0`. No job then awaits a replica, whatever the server lists.
+    pub(crate) has_no_replica: bool,
 }
 
 /// Whether another server, which may lack the latest leases, can replace this one.
@@ -81,6 +83,7 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
             mut label,
             failover,
             replicas,
+            has_no_replica,
         } = Members::from_url(&url)?;
 
         let target = match url.scheme.kind {
@@ -132,6 +135,7 @@ pub(crate) fn parse(text: &str) -> Result<Address, InvalidUrl> {
             label,
             failover,
             replicas,
+            has_no_replica,
         })
     };
 
@@ -164,6 +168,7 @@ pub(crate) struct Members {
     pub(crate) label: String,
     pub(crate) failover: Failover,
     pub(crate) replicas: u32,
+    pub(crate) has_no_replica: bool,
 }
 
 impl Members {
@@ -198,7 +203,8 @@ impl Members {
             account,
             label: url.bare(),
             failover,
-            replicas,
+            replicas: replicas.unwrap_or_default(),
+            has_no_replica: replicas == Some(0),
         })
     }
 }
@@ -242,24 +248,26 @@ fn credentials(
 
 /// Reads the parameters `failover` and `replicas`. Replicas matter only if one of them may take
 /// over.
-fn failover(url: &ServerUrl<'_>) -> Result<(Failover, u32), Message> {
+fn failover(url: &ServerUrl<'_>) -> Result<(Failover, Option<u32>), Message> {
     let replicas = match url.settings.value(Setting::Replicas).map(str::parse::<u32>) {
-        None => 0,
-        Some(Ok(number @ 1..)) => number,
+        None => None,
+        Some(Ok(number)) => Some(number),
         Some(_) => {
             return Err(
-                "replicas must be the number of replicas that have to confirm a lease: 1 or more"
+                "replicas must be the number of replicas that have to confirm a lease, or 0 if the \
+                 server has none"
                     .into(),
             );
         }
     };
 
+    let needs_replicas = replicas > Some(0);
     let given = url.settings.value(Setting::Failover);
     let seconds = given.and_then(|text| text.strip_suffix('s')?.parse().ok());
     let is_one_server = matches!(url.scheme.kind, Kind::Server | Kind::Socket);
     let failover = match (given, seconds) {
-        (None, _) if replicas == 0 && is_one_server => Failover::Never,
-        (Some("off"), _) if replicas > 0 => {
+        (None, _) if !needs_replicas && is_one_server => Failover::Never,
+        (Some("off"), _) if needs_replicas => {
             return Err(Message::new(
                 "replicas=N protects against failovers, so it cannot be used with failover=off",
             )

@@ -8,6 +8,7 @@ pub(crate) struct Replication {
     pub(crate) is_replica: bool,
     /// Names the stream of writes. Offsets of different streams cannot be compared.
     pub(crate) id: Option<String>,
+    /// `None` unless the offsets show how far each replica has followed.
     pub(crate) offset: Option<u64>,
     /// The replicas that have been sent all data. Any other cannot take over.
     pub(crate) replicas: Vec<Replica>,
@@ -20,7 +21,10 @@ pub(crate) struct Replication {
 pub(crate) struct Replica {
     /// Its place in the list and its address, which replicas behind one proxy may share.
     pub(crate) label: String,
-    /// What it has acknowledged on this connection. 0 before its first acknowledgement.
+    /// True for a fixed line that a provider lists in place of its replicas, and perhaps without any.
+    pub(crate) is_placeholder: bool,
+    /// What it has acknowledged on this connection. 0 before its first acknowledgement. `None` if the
+    /// server's offsets say nothing.
     pub(crate) offset: Option<u64>,
     /// How many times the server's clock has ticked a second since the replica was last heard.
     pub(crate) lag: Option<u32>,
@@ -31,7 +35,6 @@ impl Replication {
         let mut replication = Self {
             is_replica: field(section, "role") == Some("slave"),
             id: field(section, "master_replid").map(str::to_owned),
-            offset: field(section, "master_repl_offset").and_then(|it| it.parse().ok()),
             ..Self::default()
         };
 
@@ -51,6 +54,7 @@ impl Replication {
             if !is_tool {
                 replication.replicas.push(Replica {
                     label: format!("{number} {ip} {port}"),
+                    is_placeholder: port == "0" && offset == Some(0),
                     offset,
                     lag: state.and(part("lag=")).and_then(|it| it.parse().ok()),
                 });
@@ -58,7 +62,23 @@ impl Replication {
                 replication.tools += 1;
             }
         }
+
+        // SAFETY RULE (protocol §12): a placeholder would pass for a replica that loads, and any replica
+        // has reached an offset of 0.
+        let offset = field(section, "master_repl_offset").and_then(|it| it.parse().ok());
+        let shows_progress = |it: &Replica| it.offset.is_some() && !it.is_placeholder;
+        if offset > Some(0) && replication.replicas.iter().all(shows_progress) {
+            replication.offset = offset;
+        } else {
+            for replica in &mut replication.replicas {
+                replica.offset = None;
+            }
+        }
         replication
+    }
+
+    pub(crate) fn has_placeholder(&self) -> bool {
+        self.replicas.iter().any(|it| it.is_placeholder)
     }
 }
 

@@ -1,7 +1,18 @@
-//! Checks whether a primary has the replicas that `?replicas=N` asks for, and one to spare.
+//! Checks whether a primary has the replicas that `?replicas=N` asks for, and one to spare. Also checks
+//! the replicas that an at-most-once job awaits, if `INFO` does not show them.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use super::finding::{Finding, Severity};
+use crate::node::fault::UNREPLICATED;
+use crate::node::redis::connection::data_loss::confirmation::await_replicas;
 use crate::node::redis::dialect::info::field;
+use crate::node::redis::dialect::replication::Replication;
+use crate::node::redis::route::Route;
+use crate::node::replica_wait::{REPLICATION_TIME, ReplicaWait};
+use crate::protocol::LockName;
 
 pub(super) fn check_replicas(info: &str, needed: u32) -> Option<Finding> {
     let count: u32 = field(info, "connected_slaves")?.parse().ok()?;
@@ -49,6 +60,46 @@ pub(super) fn check_shards(shards: Vec<(String, Option<Finding>)>) -> Vec<Findin
     };
     groups.into_iter().map(combine).collect()
 }
+
+/// Finds a placeholder that stops at-most-once jobs, or a replica that `?replicas=0` denies.
+pub(super) async fn check_job_replicas(
+    route: &Route,
+    name: &LockName,
+    info: &str,
+) -> Option<Finding> {
+    let server = route.server(name).await.ok()??;
+    let replication = Replication::parse(info);
+    if server.address().has_no_replica {
+        let has_real_replica = replication.replicas.iter().any(|it| !it.is_placeholder);
+        return has_real_replica.then(|| {
+            let message = "it has a replica, but no at-most-once job awaits that, so a failover \
+                           could repeat such a job";
+            Finding::new(Severity::Warning, "unawaited_replica", message)
+                .with_fix("remove replicas=0 from the URL")
+        });
+    }
+    if !replication.has_placeholder() || route.needs_replicas() {
+        return None;
+    }
+
+    // Only the job's own probe shows whether a replica stands behind the placeholder.
+    let probe = ReplicaWait {
+        limit: REPLICATION_TIME,
+        is_probe: true,
+    };
+    let probing = probe.scope(await_replicas(&server, name));
+    let fault = timeout(PROBE_TIMEOUT, probing).await.ok()?.err()?;
+    (fault.code() == Some(UNREPLICATED)).then(|| {
+        let message = "it lists a replica that confirms no write, so no at-most-once job starts";
+        Finding {
+            fix: fault.message().fix().map(str::to_owned),
+            ..Finding::new(Severity::Note, "unconfirmed_jobs", message)
+        }
+    })
+}
+
+/// A `WAIT` that gets no answer must leave time for the other checks.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[cfg(test)]
 mod tests {

@@ -8,6 +8,7 @@ use crate::node::redis::dialect::faults::is_denied;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::ledger::{Eviction, Ledger, has_evicted};
 use crate::node::redis::dialect::product::Product;
+use crate::node::redis::dialect::replication::Replication;
 use crate::node::redis::dialect::risky_settings::RiskySetting;
 use crate::node::redis::dialect::{advice, faults, info, risky_settings, scripts};
 use crate::node::redis::route::Route;
@@ -116,7 +117,9 @@ pub(super) async fn unguarded_failover(
     info: &str,
     has_pause: bool,
 ) -> Option<Finding> {
-    if info::field(info, "connected_slaves")? == "0" {
+    let has_only_placeholder = route.address().is_some_and(|it| it.has_no_replica)
+        && Replication::parse(info).has_placeholder();
+    if info::field(info, "connected_slaves")? == "0" || has_only_placeholder {
         return None;
     }
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::confirmations::{check_replicas, check_shards};
+use super::confirmations::{check_job_replicas, check_replicas, check_shards};
 use super::data_loss::{
     forgotten_jobs, hidden_replicas, lock_loss_risks, supports_restart_guard, tested_ledger,
     unguarded_failover, unguarded_restart,
@@ -168,13 +168,14 @@ impl Examiner<'_> {
 
         // Each other server needs a new connection, which takes up to three round trips with TLS.
         let limit = self.timeout.as_duration() * 2 + self.round_trip * 3;
-        let (obstacle, members, sentinels, successors, primaries, orders) = tokio::join!(
+        let (obstacle, members, sentinels, successors, primaries, orders, job_replicas) = tokio::join!(
             find_obstacle(route, self.name, info),
             Member::ask_all(route, limit),
             missing_sentinels(route, limit.max(LEAST_WAIT)),
             check_successors(route, info, limit.max(LEAST_WAIT)),
             several_primaries(route, info, limit.max(LEAST_WAIT)),
-            denied_orders(route, self.name)
+            denied_orders(route, self.name),
+            check_job_replicas(route, self.name, info)
         );
         let node_timeouts = if route.may_fail_over() {
             NodeTimeouts::of(&members)
@@ -200,6 +201,7 @@ impl Examiner<'_> {
         findings.extend(primaries);
         findings.extend(silent);
         findings.extend(orders);
+        findings.extend(job_replicas);
         if self.run.is_some() {
             // Last, because a proxy may close the connection at it.
             findings.extend(unheard_flushes(route, self.name).await);

@@ -548,6 +548,7 @@ impl Cluster {
             label: format!("{} ({}:{})", url.label, address.0, address.1),
             failover: url.failover,
             replicas: url.replicas,
+            has_no_replica: url.has_no_replica,
         }
     }
 

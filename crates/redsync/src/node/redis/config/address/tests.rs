@@ -96,6 +96,8 @@ fn each_part_of_a_url_reaches_the_client() {
             "redis+cluster://a,b:1?replicas=2",
             r#"6379)) false true,Some(("b", 1))"#,
         ),
+        ("redis://h?replicas=0", "Never 0"),
+        ("redis+cluster://a?failover=off&replicas=0", "Off 0"),
         ("redis://h?failover=true", "Possible(None)"),
         ("redis://h?failover=1", "Possible(None)"),
         ("redis://h?failover=false", "Off"),

@@ -25,11 +25,15 @@ use crate::node::{CONNECT_TIMEOUT, NodeFault};
 use crate::protocol::LockName;
 
 /// Waits until the connected replicas have all that `primary` has now, such as the record `name`. Succeeds
-/// at once if the server hides its replicas.
+/// at once if the server hides its replicas, or the URL says that it has none.
 pub(crate) async fn await_replicas(
     primary: &ReconnectingConnection,
     name: &LockName,
 ) -> Result<(), NodeFault> {
+    if primary.address().has_no_replica {
+        return Ok(());
+    }
+
     let (terms, began) = (ReplicaWait::current(), Instant::now());
     let Some(handshake) = primary.server_info().await? else {
         return Ok(());
@@ -229,8 +233,13 @@ impl Tally {
         let message = format!(
             "only {confirmed} of its {all} replicas keep up, so a failover could repeat the job"
         );
-        NodeFault::refused(UNREPLICATED, message)
-            .with_fix("check the replicas with INFO replication, and call the job again")
+        let fix = if self.first.has_placeholder() {
+            "check the replica in the provider's console, because INFO lists only a placeholder; if \
+             your plan has no replica, add replicas=0 to the URL's parameters"
+        } else {
+            "check the replicas with INFO replication, and call the job again"
+        };
+        NodeFault::refused(UNREPLICATED, message).with_fix(fix)
     }
 }
 
@@ -286,6 +295,23 @@ mod tests {
             let lines = lines.each_ref().map(|line| [line.as_str()]);
             let readings = lines.each_ref().map(|it| it.as_slice());
             assert_eq!(verdicts(&readings), [false; 6]);
+        }
+    }
+
+    #[test]
+    fn offsets_that_say_nothing_neither_confirm_nor_show_a_replica_that_loads() {
+        for section in [
+            "slave0:ip=0.0.0.0,port=0,state=online,offset=0,lag=0\n",
+            "slave0:ip=0.0.0.0,port=0,state=online,offset=0,lag=0\nmaster_repl_offset:100\n",
+            "slave0:ip=::1,port=1,state=online,offset=0,lag=0\nmaster_repl_offset:0\n",
+            "slave0:ip=::1,port=1,state=online,lag=0\nmaster_repl_offset:100\n",
+        ] {
+            let reading = Replication::parse(section);
+            let mut tally = Tally::new(&reading, 0, Duration::ZERO);
+            tally
+                .update(&reading, REPLICATION_TIME, REPLICATION_TIME)
+                .unwrap();
+            assert!(!tally.has_offsets() && !tally.is_complete(), "{section}");
         }
     }
 
