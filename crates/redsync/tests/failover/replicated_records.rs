@@ -443,6 +443,46 @@ async fn a_distant_replica_confirms_the_record() {
     assert!(job.wait(DEADLINE).begin().await.unwrap().is_some());
 }
 
+/// Returns an address at which `primary` lists no offsets, as Dragonfly does.
+fn without_offsets(primary: &RedisServer) -> Front {
+    let quirks = [Quirk::LagInWrites, Quirk::InfoWithout("master_repl_offset")];
+    Front::before(primary, &quirks)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_distant_replica_confirms_the_record_on_a_server_without_offsets() {
+    let primary = RedisServer::start();
+    let link = Proxy::before(&primary);
+    let replica = RedisServer::start();
+    replica.command(&["REPLICAOF", "127.0.0.1", &link.port().to_string()]);
+    wait_until("the replica has an offset", DEADLINE, || {
+        primary.set("data", "", None);
+        primary.command(&["WAIT", "1", "100"]).int() == 1
+    });
+    link.delay(ms(600));
+    let front = without_offsets(&primary);
+    let [job, _] = payments(&client_for([front.url()]));
+
+    assert!(job.wait(DEADLINE).begin().await.unwrap().is_some());
+
+    assert!(has_record(&replica));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_wait_without_offsets_notices_a_replica_that_is_dropped() {
+    let (primary, replica) = with_replica(RedisServer::start());
+    let front = without_offsets(&primary);
+    let [job, _] = payments(&client_for([front.url()]));
+    replica.pause();
+    let turn = tokio::spawn(job.wait(secs(3_600)).begin());
+    wait_until("it waits", DEADLINE, || front.command_count("WAIT") > 0);
+
+    replica.kill();
+
+    let turn = tokio::time::timeout(secs(60), turn).await.unwrap();
+    assert!(turn.unwrap().unwrap().is_some());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_lags_by_seconds_confirms_the_record() {
     let primary = RedisServer::start();

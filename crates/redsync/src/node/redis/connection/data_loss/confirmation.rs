@@ -71,7 +71,8 @@ pub(crate) async fn await_replicas(
         if wait_fault.is_some() {
             sleep(WAIT_TIMEOUT).await;
         } else {
-            match wait(primary, &key, tally.needed_by_wait()).await {
+            let time_left = terms.limit.saturating_sub(began.elapsed());
+            match wait(primary, &key, &tally, time_left).await {
                 Ok(count) if count >= tally.needed_by_wait() => return Ok(()),
                 Ok(_) => {}
                 Err(fault) if tally.has_offsets() => wait_fault = Some(fault),
@@ -121,10 +122,25 @@ async fn read(
     Ok(Replication::parse(&text(Ok(reply))?))
 }
 
-/// Calls `WAIT`, and returns its count.
-async fn wait(primary: &ReconnectingConnection, key: &str, needed: u32) -> Result<u32, NodeFault> {
-    let waiting = primary.replicas().wait(primary, key, false, needed);
-    let count = timeout(REPLICATION_TIME, waiting).await;
+/// Calls `WAIT` for one round, and returns its count.
+async fn wait(
+    primary: &ReconnectingConnection,
+    key: &str,
+    tally: &Tally,
+    time_left: Duration,
+) -> Result<u32, NodeFault> {
+    let (round, limit) = if tally.has_offsets() {
+        (WAIT_TIMEOUT, REPLICATION_TIME)
+    } else {
+        // Each round waits for a new write, so it must outlast the replicas' delay. It may have to follow
+        // the round of another job.
+        let round = time_left.clamp(WAIT_TIMEOUT, LONGEST_ROUND);
+        (round, REPLICATION_TIME + LONGEST_ROUND + round)
+    };
+
+    let needed = tally.needed_by_wait();
+    let waiting = primary.replicas().wait(primary, key, false, needed, round);
+    let count = timeout(limit, waiting).await;
     count.map_err(|_| NodeFault::disconnected("it does not answer WAIT"))?
 }
 
@@ -242,6 +258,9 @@ impl Tally {
         NodeFault::refused(UNREPLICATED, message).with_fix(fix)
     }
 }
+
+/// Only the `INFO` between two rounds shows that the server has dropped a replica.
+const LONGEST_ROUND: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {

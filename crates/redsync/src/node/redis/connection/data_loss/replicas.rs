@@ -64,7 +64,7 @@ impl Replicas {
 
         let needed = primary.address().replicas;
         let confirmed = self
-            .wait(primary, &key, importing.is_some(), needed)
+            .wait(primary, &key, importing.is_some(), needed, WAIT_TIMEOUT)
             .await?;
         if confirmed >= needed {
             return Ok(());
@@ -75,13 +75,15 @@ impl Replicas {
         Err(NodeFault::refused("NOREPLICAS", message).perhaps_applied())
     }
 
-    /// Returns how many replicas have all writes so far, once that is `needed`, or after [`WAIT_TIMEOUT`].
+    /// Returns how many replicas have all writes so far, once that is `needed`, or after a `round`. A
+    /// round of less than 1 ms would never end.
     pub(super) async fn wait(
         &self,
         primary: &ReconnectingConnection,
         key: &str,
         is_importing: bool,
         needed: u32,
+        round: Duration,
     ) -> Result<u32, NodeFault> {
         let Some(connection) = primary.current() else {
             return Err(NodeFault::disconnected("the connection broke"));
@@ -94,7 +96,7 @@ impl Replicas {
             // While this caller waited for its turn, another one may have given the connection up.
             match primary.current() {
                 Some(present) if Arc::ptr_eq(&present, &connection) => {
-                    self.count(key, is_importing, run_id, needed).await
+                    self.count(key, is_importing, run_id, needed, round).await
                 }
                 _ => Err(NodeFault::disconnected("the connection broke")),
             }
@@ -121,11 +123,12 @@ impl Replicas {
         is_importing: bool,
         run_id: &str,
         needed: u32,
+        round: Duration,
     ) -> Result<u32, NodeFault> {
         let write = write_briefly(key);
         let wait = Command::new("WAIT")
             .number(needed.into())
-            .number(WAIT_TIMEOUT.as_millis() as u64);
+            .number(round.as_millis() as u64);
 
         // SAFETY RULE (protocol §10): `WAIT` covers only the writes of its own connection.
         let connection = self.server.connection().await?;
@@ -212,5 +215,5 @@ const TAKEN_OVER: &str = "FAILOVER";
 /// How long the key for `WAIT` lasts, in milliseconds.
 const KEY_EXPIRY: u64 = 100;
 
-/// The timeout of `WAIT`. Meanwhile, other callers wait for the next round.
+/// The usual timeout of `WAIT`. Meanwhile, other callers wait for the next round.
 pub(super) const WAIT_TIMEOUT: Duration = Duration::from_millis(250);
