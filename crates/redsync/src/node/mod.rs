@@ -294,8 +294,8 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     fn listen(&self, client: &ClientId, listener: Weak<dyn Listener>);
 
     /// Sends a release behind the requests of `token` that a hung server has not executed yet, and
-    /// waits for no reply. The token is `age` old. [`release`](Self::release) still follows, but it may
-    /// wait for a new connection, and the process may exit before that opens.
+    /// waits for no reply. The token is `age` old. The client also calls [`release`](Self::release), but
+    /// that may overtake those requests on a new connection, or the process may exit before one opens.
     fn recall(&self, name: &LockName, token: &Token, succession: Succession, age: Duration) {
         if let Some(inner) = self.inner() {
             inner.recall(name, token, succession, age);

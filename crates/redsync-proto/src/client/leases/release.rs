@@ -89,6 +89,12 @@ impl Leases {
         (0..self.nodes.len()).any(|node| self.is_open_on(node))
     }
 
+    /// Returns true if `node` may have a lease or a queue entry for the token, or may still get one.
+    #[inline]
+    pub fn is_open_on(&self, node: usize) -> bool {
+        self.may_hold(node) || self.nodes[node].state == NodeState::Queued
+    }
+
     /// Returns true if some node may have the token, and no release to it is in flight.
     pub fn is_to_be_released(&self) -> bool {
         (0..self.nodes.len()).any(|node| self.is_to_be_released_on(node))
@@ -121,10 +127,6 @@ impl Leases {
         record.state = NodeState::Granted;
         record.last_push = record.last_push.max(number);
         Push::EndsWithRelease
-    }
-
-    fn is_open_on(&self, node: usize) -> bool {
-        self.may_hold(node) || self.nodes[node].state == NodeState::Queued
     }
 
     fn is_to_be_released_on(&self, node: usize) -> bool {

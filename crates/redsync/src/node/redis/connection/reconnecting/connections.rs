@@ -29,7 +29,8 @@ pub(super) struct Connections<C, A> {
     state: State<C, A>,
     /// The last connection that has opened, while it is given up only for its silence, and since when.
     silent: Option<(Arc<C>, TimerInstant)>,
-    /// The last connection that made way for a better one, and when.
+    /// The last connection that another has replaced while it was open, and when it was given up. A task
+    /// keeps it open for a while, so that attempts can be recalled on it.
     retired: Option<(Weak<C>, TimerInstant)>,
     /// When the rate limit for reconnects permits a full burst again.
     burst_restored_at: Option<TimerInstant>,
@@ -207,7 +208,10 @@ impl<C, A> Connections<C, A> {
     /// knows is that of the new connection's server.
     pub(super) fn opened(&mut self, connection: Arc<C>) -> Option<Arc<C>> {
         self.state = State::Up(connection);
-        Some(self.silent.take()?.0)
+        let (silent, given_up) = self.silent.take()?;
+        // A stalled proxy may deliver its requests at any time.
+        self.retired = Some((Arc::downgrade(&silent), given_up));
+        Some(silent)
     }
 
     /// Uses `better` in place of `old`. Returns false if `old` is no longer in use.
@@ -341,15 +345,19 @@ mod tests {
             ("open 1, silent 1, refuse 1, answer 1", "up 1"),
             ("open 1, silent 1, break 1, answer 1", "idle"),
             ("open 1, silent 1, end 1, answer 1", "idle"),
-            ("open 1, silent 1, open 2, answer 1", "up 2"),
-            ("open 1, silent 1, open 2, break 2, answer 1", "idle"),
+            ("open 1, silent 1, open 2, answer 1", "up 2, recalls on 1"),
+            ("open 1, silent 1, wait 500, open 2, wait 501", "up 2"),
+            (
+                "open 1, silent 1, open 2, break 2, answer 1",
+                "idle, recalls on 1",
+            ),
             (
                 "open 1, silent 1, open 2, silent 2, answer 1",
                 "idle, recalls on 2",
             ),
             (
                 "open 1, silent 1, open 2, silent 2, break 1, answer 2",
-                "up 2",
+                "up 2, recalls on 1",
             ),
             ("open 1, refuse 1, answer 1", "idle"),
             ("open 1, refuse 1, open 2, wait 249, refuse 2", "up 2"),
