@@ -1,8 +1,8 @@
 //! Takes a lock for a subcommand. The library does the waiting. Beside it, this module shows the
 //! `progress`.
 
-mod pause;
 mod progress;
+mod quarantine;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ use redsync::node::{OwnerLabel, Payload, drawn_reader_token, drawn_token, this_p
 use redsync::{Error, ErrorKind, Guard, Guards, LockOptions, NodeError, Permit, Token, Wait};
 use redsync_proto::words::in_words;
 use redsync_proto::words::{Message, quoted};
-use redsync_proto::{PauseOption, PauseRule};
+use redsync_proto::{QuarantineOption, QuarantineRule};
 use tokio::time::{sleep, timeout};
 
 use crate::cli::{AcquireArgs, RunArgs};
@@ -73,9 +73,9 @@ impl AcquireArgs {
         self.conflict_exit_code.map_or(Exit::Taken, Exit::Conflict)
     }
 
-    /// Returns true if a lease outlasts the usual pause after a restart.
+    /// Returns true if a lease outlasts the usual quarantine after a restart.
     pub(crate) fn is_long_lease(&self) -> bool {
-        self.lease() > PauseRule::LONGEST_WAIT
+        self.lease() > QuarantineRule::LONGEST_WAIT
     }
 }
 
@@ -229,7 +229,8 @@ fn explain_refusal(error: Error, wait: &Waiting<'_>, began: Instant) -> Failure 
     if let Some(advice) = fence_advice {
         return failure.with_next_step(advice);
     }
-    if let Some(LongPause { reason, fix, .. }) = wait.long_pause().filter(|_| is_withheld) {
+    if let Some(LongQuarantine { reason, fix, .. }) = wait.long_quarantine().filter(|_| is_withheld)
+    {
         return failure
             .with(&reason)
             .with_next_step(format!("{fix}{way_out}"));
@@ -309,8 +310,8 @@ impl OwnTokens {
     }
 }
 
-/// Why a pause is longer than usual, and what to do.
-struct LongPause {
+/// Why a quarantine is longer than usual, and what to do.
+struct LongQuarantine {
     option: &'static str,
     /// The end of a message about restarted nodes.
     reason: String,
@@ -360,8 +361,8 @@ impl<'a> Waiting<'a> {
         })
     }
 
-    /// Returns for how long this lock may stay closed, as far as a pause depends on that. `None` if no
-    /// server pauses.
+    /// Returns for how long this lock may stay closed, as far as a quarantine depends on that. `None` if no
+    /// server has one.
     fn restart_guard(&self) -> Option<Duration> {
         let at_least = match self.policy {
             HoldPolicy::Renewed { at_least, .. } if self.client.redsync.has_restart_guard() => {
@@ -373,29 +374,31 @@ impl<'a> Waiting<'a> {
             .restart_guard_for(self.args.lease().max(at_least.unwrap_or_default()))
     }
 
-    fn pause_rule(&self) -> Option<PauseRule> {
+    fn quarantine_rule(&self) -> Option<QuarantineRule> {
         self.client
             .redsync
             .pause_rule(self.names.first()?, self.options().ok()?)
     }
 
-    /// Returns the advice for a pause that an option makes longer than usual.
-    fn long_pause(&self) -> Option<LongPause> {
+    /// Returns the advice for a quarantine that an option makes longer than usual.
+    fn long_quarantine(&self) -> Option<LongQuarantine> {
         let run = self.client.server_run().unwrap_or_default();
-        let (option, length) = self.pause_rule()?.long_wait(run)?;
+        let (option, length) = self.quarantine_rule()?.long_wait(run)?;
         let (option, fix) = match option {
-            PauseOption::HoldAtLeast => ("--at-least", "use `redsync once` for a periodic job"),
+            QuarantineOption::HoldAtLeast => {
+                ("--at-least", "use `redsync once` for a periodic job")
+            }
             // Locks need the longer time to outlast a failover, as `doctor` advises.
-            PauseOption::MaxExpiry if self.client.may_fail_over() => {
+            QuarantineOption::MaxExpiry if self.client.may_fail_over() => {
                 ("--max-expiry", "wait for that time")
             }
-            PauseOption::MaxExpiry => ("--max-expiry", "set a shorter value on all machines"),
-            PauseOption::LockDelay => ("--lock-delay", "use a shorter value"),
-            PauseOption::Expiry if self.policy == HoldPolicy::UntilExpiry => (
+            QuarantineOption::MaxExpiry => ("--max-expiry", "set a shorter value on all machines"),
+            QuarantineOption::LockDelay => ("--lock-delay", "use a shorter value"),
+            QuarantineOption::Expiry if self.policy == HoldPolicy::UntilExpiry => (
                 "--expiry",
                 "use `redsync run`, which renews a short expiry, or a shorter --expiry and `redsync extend`",
             ),
-            PauseOption::Expiry => (
+            QuarantineOption::Expiry => (
                 "--expiry",
                 "use a shorter value, since redsync renews the lock for as long as the work takes",
             ),
@@ -407,7 +410,7 @@ impl<'a> Waiting<'a> {
             "does not vote"
         };
         let reason = format!("; because of {option}, a restarted node {abstains} for {length}");
-        Some(LongPause {
+        Some(LongQuarantine {
             option,
             reason,
             fix,
@@ -457,7 +460,7 @@ impl<'a> Waiting<'a> {
         let began = Instant::now();
         let mut outcome = tokio::select! {
             biased;
-            outcome = self.outlast_pauses(locking) => outcome,
+            outcome = self.outlast_quarantines(locking) => outcome,
             never = self.warn_of_foreign_key(report) => never,
             never = self.show_progress(report) => never,
         };

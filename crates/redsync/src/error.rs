@@ -223,7 +223,7 @@ pub enum NodeError {
         /// The option that makes the wait longer than usual.
         #[doc(hidden)]
         prolonged_by: Option<&'static str>,
-        /// True for a pause that the program has not asked for, unless it has seen the server change.
+        /// True for a quarantine that the program has not asked for, unless it has seen the server change.
         #[doc(hidden)]
         may_be_test: bool,
     },

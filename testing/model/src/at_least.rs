@@ -80,13 +80,13 @@ impl AtLeast {
         }
     }
 
-    /// For how many ticks the library's `Quarantine` ignores the restarted node.
+    /// For how many ticks the library ignores the restarted node.
     fn quarantine(self) -> u8 {
         let longest = match self.broken {
             Some(Rule::QuarantinesCoverClosedLocks) => EXPIRY,
             _ => AT_LEAST.max(EXPIRY),
         };
-        let wait = time::quarantine(longest).as_duration();
+        let wait = time::quarantine_length(longest).as_duration();
         (wait.as_millis() / TICK.as_millis()) as u8
     }
 }

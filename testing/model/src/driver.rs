@@ -189,10 +189,10 @@ impl<'a> Driver<'a> {
     /// Receives an answer.
     pub(crate) fn receive_answer(&mut self, node: u8, Answer { request, said }: Answer) {
         self.attempt = request.attempt;
-        let (now, index, pause) = (
+        let (now, index, quarantine) = (
             self.now(),
             usize::from(node),
-            self.world.pause(self.uptime(node)),
+            self.world.quarantine(self.uptime(node)),
         );
         let is_grant = matches!(
             said,
@@ -215,9 +215,9 @@ impl<'a> Driver<'a> {
                 false
             }
             ReplyBody::Acquired(Acquired::Granted(fence))
-            | ReplyBody::Placed(Placed::Granted(fence)) => {
-                leases.granted(index, number, fence, pause, now).is_ok()
-            }
+            | ReplyBody::Placed(Placed::Granted(fence)) => leases
+                .granted(index, number, fence, quarantine, now)
+                .is_ok(),
             ReplyBody::Acquired(Acquired::Taken(_) | Acquired::Uncountable) => {
                 leases.refused(index, number, now);
                 false
@@ -288,15 +288,15 @@ impl<'a> Driver<'a> {
         }
         let is_believed =
             !self.world.configuration.confirms || !self.world.keeps(Rule::ToldGrantsAreConfirmed);
-        let pause = is_believed.then(|| self.world.pause(self.uptime(node)));
+        let quarantine = is_believed.then(|| self.world.quarantine(self.uptime(node)));
         let number = match self.world.keeps(Rule::GrantsCountFromTheirRound) {
             true => number,
             false => self.number(index),
         };
-        let mut push = self.leases().pushed(index, number, fence, pause, now);
+        let mut push = self.leases().pushed(index, number, fence, quarantine, now);
         if push == Push::Stale && !self.world.keeps(Rule::StaleRoundsAreOver) {
             let newest = self.number(index);
-            push = self.leases().pushed(index, newest, fence, pause, now);
+            push = self.leases().pushed(index, newest, fence, quarantine, now);
         }
         match push {
             Push::Counts | Push::EndsWithRelease => {}

@@ -1,15 +1,15 @@
 //! A server forgets a lock, and its holder puts it back.
 //!
 //! The holder has the lock from the start, with a fence. A *prompt* one acts within a tick, and has a longer
-//! expiry than the rival, so that the pause alone does not protect it. Any other may stall, and its put-back may
-//! overtake its release. The real [`PauseRule`] decides whether the rival gets a grant.
+//! expiry than the rival, so that the quarantine alone does not protect it. Any other may stall, and its put-back may
+//! overtake its release. The real [`QuarantineRule`] decides whether the rival gets a grant.
 //!
 //! Before a promotion, the holder may meet the replica. After it, the former primary may grant one more fence.
 //! Before a flush, the rival may begin one request that arrives after it.
 
 use std::time::Duration;
 
-use redsync_proto::{PauseMode, PauseRule, ServerRun, Uptime};
+use redsync_proto::{QuarantineMode, QuarantineRule, ServerRun, Uptime};
 use stateright::{Model, Path, Property};
 
 use crate::rules::Rule;
@@ -19,7 +19,7 @@ use crate::time::{self, ticks};
 const EXPIRY: u8 = 2;
 
 /// For how long a former primary may go on granting.
-const RIVAL_TIME: u8 = PauseRule::RIVAL_TIME.as_secs() as u8;
+const RIVAL_TIME: u8 = QuarantineRule::RIVAL_TIME.as_secs() as u8;
 
 const LAST_TICK: u8 = RIVAL_TIME + EXPIRY + 2;
 
@@ -170,14 +170,14 @@ impl PutBack {
             since_promotion: age.filter(|_| event == Event::Promotion),
             ..ServerRun::default()
         };
-        let rule = PauseRule::new(
-            PauseMode::Default,
+        let rule = QuarantineRule::new(
+            QuarantineMode::Default,
             time::expiry(EXPIRY).into(),
             None,
             time::drift,
         );
-        let is_paused = rule
-            .pause(Some(run), Uptime::Unbroken)
+        let is_in_quarantine = rule
+            .quarantine(Some(run), Uptime::Unbroken)
             .vote(Duration::ZERO)
             .is_err();
 
@@ -191,18 +191,18 @@ impl PutBack {
             None => true,
         };
         let is_refused = state.is_entry_gone && self.keeps(Rule::RenewalsNeedTheirEntry);
-        let writes = !is_paused || !self.keeps(Rule::PausedCallersWriteNothing);
+        let writes = !is_in_quarantine || !self.keeps(Rule::HeldBackCallersWriteNothing);
         let proposal = state.proposal.unwrap_or(state.clock());
 
         state.is_entry_gone = false;
-        state.proposal = if is_paused && self.keeps(Rule::PausedWaitersProposeAgain) {
+        state.proposal = if is_in_quarantine && self.keeps(Rule::HeldBackWaitersProposeAgain) {
             None
         } else {
             Some(proposal)
         };
         if state.key != Some(Owner::Holder) && asks_for_grant && writes && !is_refused {
             state.key = Some(Owner::Rival);
-            if !is_paused {
+            if !is_in_quarantine {
                 state.grant_to_rival(proposal);
             }
         }

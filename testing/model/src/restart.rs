@@ -2,11 +2,11 @@
 //!
 //! Two processes take the lock again and again. One that leaves is followed by a new one, which has met
 //! no server. A former primary serves its connected clients for as long as the rules assume. The real
-//! [`PauseRule`] decides whether a grant counts. Requests take no time: the main model checks their delays.
+//! [`QuarantineRule`] decides whether a grant counts. Requests take no time: the main model checks their delays.
 
 use std::time::Duration;
 
-use redsync_proto::{PauseMode, PauseRule, ServerRun, Uptime};
+use redsync_proto::{QuarantineMode, QuarantineRule, ServerRun, Uptime};
 use stateright::{Model, Path, Property};
 
 use crate::rules::Rule;
@@ -16,7 +16,7 @@ const NAMES: [&str; 2] = ["A", "B"];
 
 const EXPIRY: u8 = 3;
 
-const RIVAL_TICKS: u8 = PauseRule::RIVAL_TIME.as_secs() as u8;
+const RIVAL_TICKS: u8 = QuarantineRule::RIVAL_TIME.as_secs() as u8;
 
 /// The last tick at which the server may be replaced.
 const LAST_CHANGE: u8 = EXPIRY;
@@ -64,7 +64,7 @@ pub(crate) enum Change {
 struct Client {
     /// The server that it is connected to.
     server: Option<usize>,
-    /// True if it has been connected to the first server. Its sign shows that to the other client.
+    /// True if it has been connected to the first server. Its presence socket shows that to the other client.
     has_met_first: bool,
     /// When it found the second server in place of the first.
     reconnected_at: Option<u8>,
@@ -110,13 +110,15 @@ impl Restart {
             ..ServerRun::default()
         };
         match self.broken {
-            Some(Rule::YoungServersPause) => run.age = client.reconnected_at.map(ago),
+            Some(Rule::YoungServersAreQuarantined) => run.age = client.reconnected_at.map(ago),
             Some(Rule::OnlyFirstServersAreSpared) => run.is_first = state.is_local,
-            Some(Rule::PromotedServersPause) => run.since_promotion = None,
+            Some(Rule::PromotedServersAreQuarantined) => run.since_promotion = None,
             Some(Rule::FormerPrimariesAreAwaited) => {
-                run.since_promotion = run.since_promotion.map(|it| it + PauseRule::RIVAL_TIME);
+                run.since_promotion = run
+                    .since_promotion
+                    .map(|it| it + QuarantineRule::RIVAL_TIME);
             }
-            Some(Rule::OtherRunIdsPause) => run.age = uptime,
+            Some(Rule::OtherRunIdsAreQuarantined) => run.age = uptime,
             _ => {}
         }
         run
@@ -143,14 +145,14 @@ impl Restart {
         // A waiter keeps the key even if it ignores the grant.
         state.keys[server] = Some((index, until));
         let (lease, max_expiry) = match self.broken {
-            Some(Rule::PausesOutlastLeases) => (EXPIRY - 1, None),
-            Some(Rule::PausesCoverMaxExpiry) => (expiry, None),
+            Some(Rule::QuarantinesOutlastLeases) => (EXPIRY - 1, None),
+            Some(Rule::QuarantinesCoverMaxExpiry) => (expiry, None),
             _ => (expiry, state.has_max_expiry.then_some(EXPIRY)),
         };
         let (lease, max_expiry) = (time::expiry(lease).into(), max_expiry.map(time::expiry));
-        let rule = PauseRule::new(PauseMode::Default, lease, max_expiry, time::drift);
-        let pause = rule.pause(Some(self.evidence(state, client)), Uptime::Unbroken);
-        if pause.vote(Duration::ZERO).is_err() {
+        let rule = QuarantineRule::new(QuarantineMode::Default, lease, max_expiry, time::drift);
+        let quarantine = rule.quarantine(Some(self.evidence(state, client)), Uptime::Unbroken);
+        if quarantine.vote(Duration::ZERO).is_err() {
             state.has_needless_wait |= state.is_local && server == 0;
             return;
         }

@@ -78,19 +78,19 @@ rules! {
     HoldersLeaveTheQueue, "holder-stays-queued", in "three-regains",
         "its release goes to that node too", "it forgets the queue entry";
     // What guards the clients of a single server by default.
-    PausesOutlastLeases, "short-pause", in "one-restarts",
+    QuarantinesOutlastLeases, "short-pause", in "one-restarts",
         "a pause lasts as long as a lease", "it ends a tick earlier";
-    PausesCoverMaxExpiry, "max-expiry-ignored", in "one-restarts",
+    QuarantinesCoverMaxExpiry, "max-expiry-ignored", in "one-restarts",
         "it lasts for max_expiry if that is set", "it lasts for the caller's own expiry";
-    YoungServersPause, "restart-unnoticed", in "one-restarts",
+    YoungServersAreQuarantined, "restart-unnoticed", in "one-restarts",
         "a young server grants nothing", "a new client trusts it";
     OnlyFirstServersAreSpared, "local-servers-are-spared", in "one-restarts",
         "a local server pauses if a living client has met another one there", "no local server pauses";
-    PromotedServersPause, "promotion-unnoticed", in "one-restarts",
+    PromotedServersAreQuarantined, "promotion-unnoticed", in "one-restarts",
         "a promoted server grants nothing for a while", "only its start counts";
     FormerPrimariesAreAwaited, "no-rival-time", in "one-restarts",
         "that pause is 12 s longer, for the former primary", "it lasts for one expiry";
-    OtherRunIdsPause, "run-id-unnoticed", in "one-restarts",
+    OtherRunIdsAreQuarantined, "run-id-unnoticed", in "one-restarts",
         "a client that reconnects to another run id waits too", "it believes only the uptime";
     // Holders put their locks back.
     HoldersPutBack, "no-put-back", in "put-back",
@@ -103,9 +103,9 @@ rules! {
         "the server announces a flush", "the holder finds it at its next renewal";
     StillHoldersIgnoreFlushes, "any-holder-after-a-flush", in "put-back",
         "a holder that does not renew ignores a flush", "it puts its key back then too";
-    PausedCallersWriteNothing, "paused-callers-write", in "put-back",
+    HeldBackCallersWriteNothing, "paused-callers-write", in "put-back",
         "a caller that the pause holds back writes no key", "it writes one that does not count";
-    PausedWaitersProposeAgain, "stale-proposal", in "put-back",
+    HeldBackWaitersProposeAgain, "stale-proposal", in "put-back",
         "a waiter that the pause holds back proposes the time of its next request", "it proposes the time of its arrival";
     WaitersHoldBack, "waiter-beats-holder", in "put-back",
         "a waiter holds back for a moment after a flush", "it asks at once";
@@ -179,9 +179,9 @@ rules! {
         "a former primary's lack of replicas counts after the takeover", "it counts before, too";
     DesertionsMayEnd, "deserted-for-good", in "takeover-chart",
         "such a primary is a rival until the sentinels have sent its clients away", "it is none at once";
-    PausesHaveNotBegun, "any-marker-pauses", in "takeover-chart",
+    QuarantinesHaveNotBegun, "any-marker-pauses", in "takeover-chart",
         "a new primary that refuses writes protects a holder until it is stamped", "it does so afterwards, too";
-    PausesNeedTheSentinels, "unnamed-pause", in "takeover-silence",
+    QuarantinesNeedTheSentinels, "unnamed-pause", in "takeover-silence",
         "and only while the sentinels name it", "it does so while they are silent, too";
     PausesAreNoDesertions, "paused-is-deserted", in "takeover-paused",
         "a former primary under CLIENT PAUSE stays a rival", "it counts as one that refuses writes";
@@ -189,7 +189,7 @@ rules! {
         "a holder puts a lease back only if the former primary has it", "it puts any lease back";
     ArrivalsAreRecorded, "carried-for-ever", in "takeover-forced",
         "and only until the new primary has extended it", "it also does so after a forced release there";
-    DisplacingEndsWithThePause, "late-displacement", in "failover",
+    DisplacingEndsWithTheQuarantine, "late-displacement", in "failover",
         "a holder ends another lease only while no grant can count", "a delayed request does so later, too";
     AllReplicasAcknowledge, "one-of-two-replicas", in "replicas",
         "a grant that replicas acknowledge counts once all of them have it", "it counts once one of two has it";

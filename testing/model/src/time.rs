@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redsync_proto::{Drift, DriftFactor, Expiry, Instant, Quarantine};
+use redsync_proto::{Drift, DriftFactor, Expiry, Instant, QuarantineLength};
 
 /// One step of time.
 pub(crate) const TICK: Duration = Duration::from_secs(1);
@@ -23,10 +23,10 @@ pub(crate) fn instant(tick: u8) -> Instant {
     Instant::default() + ticks(tick)
 }
 
-/// The library's quarantine for leases whose expiry and drift add up to `ticks`, which must be at
+/// The length of the library's quarantine for leases whose expiry and drift add up to `ticks`, which must be at
 /// least 1.
-pub(crate) fn quarantine(ticks: u8) -> Quarantine {
-    Quarantine::of(expiry(ticks), drift(expiry(ticks)))
+pub(crate) fn quarantine_length(ticks: u8) -> QuarantineLength {
+    QuarantineLength::of(expiry(ticks), drift(expiry(ticks)))
 }
 
 /// The expiry that lasts for `ticks` together with its [`drift`].

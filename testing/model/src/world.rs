@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use redsync_proto::leases::{LeaseTerm, Leases};
 use redsync_proto::{
-    Drift, DriftFactor, Expiry, Fence, Instant, LeaseEnds, Pause, Quarantine, Quorum, Uptime,
+    Drift, DriftFactor, Expiry, Fence, Instant, LeaseEnds, Quarantine, QuarantineLength, Quorum,
+    Uptime,
 };
 
 use crate::client::{Attempt, Client};
@@ -21,7 +22,7 @@ pub(crate) struct World {
     pub(crate) broken: Option<Rule>,
     pub(crate) quorum: Quorum,
     pub(crate) term: LeaseTerm,
-    quarantine: Quarantine,
+    quarantine_length: QuarantineLength,
     /// How long a lease lasts on a node with a fast clock.
     pub(crate) granted: Expiry,
 }
@@ -88,7 +89,7 @@ impl World {
                 expiry: expiry.as_duration(),
                 trusted,
             },
-            quarantine: Quarantine::of(expiry, drift),
+            quarantine_length: QuarantineLength::of(expiry, drift),
             granted: Expiry::new(TICK * u32::from(ticks - hurry)).expect("it is a tick at least"),
         }
     }
@@ -102,12 +103,12 @@ impl World {
         Leases::new(self.quorum)
     }
 
-    /// The pause of a node that reports this `uptime`.
-    pub(crate) fn pause(&self, uptime: Uptime) -> Pause {
+    /// The quarantine of a node that reports this `uptime`.
+    pub(crate) fn quarantine(&self, uptime: Uptime) -> Quarantine {
         if self.quorum.nodes() > 1 && self.keeps(Rule::RestartsAreGuarded) {
-            self.quarantine.pause(uptime)
+            self.quarantine_length.quarantine(uptime)
         } else {
-            Pause::None
+            Quarantine::None
         }
     }
 

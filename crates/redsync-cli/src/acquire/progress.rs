@@ -67,7 +67,7 @@ impl Waiting<'_> {
                 if let Some(withheld) = blocking {
                     has_reported_withheld = true;
                     let advice = self
-                        .long_pause()
+                        .long_quarantine()
                         .map_or_default(|it| format!("{}; {}", it.reason, it.fix));
                     let message = format!("waiting for lock {}: {withheld}{advice}", quoted(name));
                     report.note("withheld", &message);
@@ -187,7 +187,7 @@ impl Waiting<'_> {
             LockState::Held(holder) if holder.token() != token => {
                 format!("{position}{}", holder::describe_briefly(&holder))
             }
-            _ if withheld.blocks_quorum() => match self.long_pause() {
+            _ if withheld.blocks_quorum() => match self.long_quarantine() {
                 // The reason comes first, because a terminal cuts off the rest.
                 Some(long) => format!("because of {}, {withheld}", long.option),
                 None => withheld.to_string(),

@@ -67,7 +67,7 @@ impl Epoch {
         Some(self.cut_off.saturating_sub(self.age)).filter(|left| !left.is_zero())
     }
 
-    /// Returns the uptime by which [`Quarantine`](crate::Quarantine) judges a grant.
+    /// Returns the uptime by which [`QuarantineLength`](crate::QuarantineLength) judges a grant.
     ///
     /// SAFETY RULE: the time in which a rival may grant leases does not count.
     pub fn uptime(self) -> Uptime {
@@ -100,7 +100,7 @@ pub fn outlasts_rivals(lease_left: Duration, rivals_for: Duration) -> bool {
 pub struct FormerPrimary {
     /// The time since its last confirmation: a moment at which it was certainly not replaced yet.
     pub unseen: Duration,
-    /// The longest time without a confirmation that [`record_pause`](Self::record_pause) has ended.
+    /// The longest time without a confirmation that [`record_quarantine`](Self::record_quarantine) has ended.
     pub longest_gap: Duration,
     /// The time since the client learnt that it is a replica.
     pub demoted: Option<Duration>,
@@ -146,7 +146,7 @@ impl FormerPrimary {
 
     /// Records that, some time `ago`, the primary was a successor which had never taken a write. No
     /// grant of any primary counted then, so the time without a confirmation starts anew.
-    pub fn record_pause(&mut self, ago: Duration) {
+    pub fn record_quarantine(&mut self, ago: Duration) {
         self.longest_gap = self.longest_gap.max(self.unseen);
         self.unseen = self.unseen.min(ago);
     }

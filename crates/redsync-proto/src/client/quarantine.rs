@@ -4,7 +4,7 @@
 
 use core::time::Duration;
 
-use crate::{Drift, Expiry, Pause};
+use crate::{Drift, Expiry, Quarantine};
 
 /// How long a node has certainly remembered every lease that it granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,33 +26,33 @@ pub struct Withheld {
     pub wait: Option<Duration>,
 }
 
-/// The period in which a restarted node does not vote: the expiry plus the drift allowance.
+/// For how long a restarted node does not vote: the expiry plus the drift allowance.
 ///
 /// SAFETY RULE (protocol §10): the votes of a restarted node count only for requests that were sent
 /// after it had been up for so long. Until then, a holder may still trust a lease that the node
 /// lost, and the node's vote could complete another majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Quarantine(Duration);
+pub struct QuarantineLength(Duration);
 
-impl Quarantine {
-    /// Returns the quarantine for leases that last for `expiry`.
+impl QuarantineLength {
+    /// Returns the quarantine's length for leases that last for `expiry`.
     pub const fn of(expiry: Expiry, drift: Drift) -> Self {
         Self(expiry.as_duration().saturating_add(drift.as_duration()))
     }
 
-    /// Returns how long it lasts.
+    /// Returns the length as a duration.
     pub const fn as_duration(self) -> Duration {
         self.0
     }
 
-    /// Returns the pause of a node that has been up for `uptime`.
+    /// Returns the quarantine of a node that has been up for `uptime`.
     #[inline]
-    pub fn pause(self, uptime: Uptime) -> Pause {
+    pub fn quarantine(self, uptime: Uptime) -> Quarantine {
         match uptime {
-            Uptime::Unbroken => Pause::None,
-            Uptime::AtLeast(uptime) => Pause::since(uptime, self.0),
-            Uptime::Contested(left) => Pause::Left(self.0.saturating_add(left)),
-            Uptime::Unknown => Pause::Unknown,
+            Uptime::Unbroken => Quarantine::None,
+            Uptime::AtLeast(uptime) => Quarantine::since(uptime, self.0),
+            Uptime::Contested(left) => Quarantine::Left(self.0.saturating_add(left)),
+            Uptime::Unknown => Quarantine::Unknown,
         }
     }
 }
@@ -67,9 +67,10 @@ mod tests {
     #[test]
     fn a_vote_counts_when_the_attempt_began_after_the_quarantine() {
         let expiry = Expiry::new(8 * SECOND).unwrap();
-        let quarantine = Quarantine::of(expiry, Drift::of(expiry, DriftFactor::default()).unwrap());
+        let length =
+            QuarantineLength::of(expiry, Drift::of(expiry, DriftFactor::default()).unwrap());
         let end = Duration::from_millis(8082);
-        let wait = |uptime, ago| quarantine.pause(uptime).vote(ago).err()?.wait;
+        let wait = |uptime, ago| length.quarantine(uptime).vote(ago).err()?.wait;
         let (up, now) = (Uptime::AtLeast, Duration::ZERO);
         assert_eq!(wait(up(SECOND), now), Some(end - SECOND));
         assert_eq!(wait(up(end), now), None);

@@ -12,7 +12,9 @@ use crate::error::{Error, NodeError};
 use crate::node::{Holder, Look, QueueEntry, Remedy, TimeLeft, Uptime};
 use crate::options::LockOptions;
 use crate::protocol::words::Message;
-use crate::protocol::{Expiry, Fence, LockName, PauseMode, PauseRule, Quorum, ServerRun, Ticket};
+use crate::protocol::{
+    Expiry, Fence, LockName, QuarantineMode, QuarantineRule, Quorum, ServerRun, Ticket,
+};
 use crate::redsync::Redsync;
 
 /// # Inspecting locks and nodes
@@ -65,7 +67,7 @@ impl Redsync {
                 uptime,
                 is_in_ledger: snapshot.is_in_ledger,
                 run: node.server_run(),
-                pause_mode: self.engine.defaults.pause_mode,
+                quarantine_mode: self.engine.defaults.quarantine_mode,
                 max_expiry: self.engine.defaults.max_expiry,
             }
         });
@@ -125,20 +127,20 @@ impl Redsync {
     /// Returns true if the [restart guard](crate::Mutex::restart_guard) is on for locks that do not
     /// set that option themselves.
     pub fn has_restart_guard(&self) -> bool {
-        self.engine.defaults.pause_mode == PauseMode::Guard
+        self.engine.defaults.quarantine_mode == QuarantineMode::Guard
     }
 
     /// Returns true if the client has one plain node, and has not set the restart guard.
     #[doc(hidden)]
     pub fn has_default_pause(&self) -> bool {
-        self.engine.defaults.pause_mode.is_default()
+        self.engine.defaults.quarantine_mode.is_default()
     }
 
-    /// Returns the rule for the pauses of a lock with these `options`. `None` if those are invalid.
+    /// Returns the rule for the quarantines of a lock with these `options`. `None` if those are invalid.
     #[doc(hidden)]
-    pub fn pause_rule(&self, name: &str, options: LockOptions) -> Option<PauseRule> {
+    pub fn pause_rule(&self, name: &str, options: LockOptions) -> Option<QuarantineRule> {
         let settings = Settings::new(LockName::new(name).ok()?, options, &self.engine.defaults);
-        Some(settings.ok()?.pause_rule)
+        Some(settings.ok()?.quarantine_rule)
     }
 }
 
@@ -173,7 +175,7 @@ pub struct NodeReport {
     #[doc(hidden)]
     pub is_in_ledger: bool,
     run: Option<ServerRun>,
-    pause_mode: PauseMode,
+    quarantine_mode: QuarantineMode,
     /// The longest expiry of any client, if there is such a limit.
     max_expiry: Option<Expiry>,
 }
@@ -186,9 +188,9 @@ impl NodeReport {
     /// It applies unless the [restart guard](crate::Mutex::restart_guard) is off, and assumes the
     /// default drift factor.
     pub fn withheld_for(&self, expiry: Duration) -> Option<Duration> {
-        let mode = self.pause_mode.max(PauseMode::Guard);
-        let rule = PauseRule::usual(mode, expiry, self.max_expiry)?;
-        rule.pause(self.run, self.uptime).left()
+        let mode = self.quarantine_mode.max(QuarantineMode::Guard);
+        let rule = QuarantineRule::usual(mode, expiry, self.max_expiry)?;
+        rule.quarantine(self.run, self.uptime).left()
     }
 
     /// Returns an address of the node's name that the client has passed because it did not answer, if that

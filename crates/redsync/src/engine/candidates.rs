@@ -56,13 +56,17 @@ impl TokenState {
     #[inline]
     pub(crate) fn become_candidate(&self) {
         let settings = &*self.config.settings;
-        let rule = settings.role.slots_behind().unwrap_or(settings).pause_rule;
-        let is_paused = |index| {
-            self.pause_of(index, rule, Uptime::Unbroken)
+        let rule = settings
+            .role
+            .slots_behind()
+            .unwrap_or(settings)
+            .quarantine_rule;
+        let is_in_quarantine = |index| {
+            self.quarantine_of(index, rule, Uptime::Unbroken)
                 .left()
                 .is_some()
         };
-        if !rule.is_guard() && !self.engine.all_nodes().any(is_paused) {
+        if !rule.is_guard() && !self.engine.all_nodes().any(is_in_quarantine) {
             return;
         }
 
@@ -73,7 +77,7 @@ impl TokenState {
     }
 
     /// Returns the error for a refusal by node `index`, if its `holder` does not hold the lock: it stands for the
-    /// node's pause, or it is a candidate and the node's `uptime` is too short for a grant to count.
+    /// node's quarantine, or it is a candidate and the node's `uptime` is too short for a grant to count.
     pub(super) fn withheld_refusal(
         &self,
         index: usize,
@@ -84,13 +88,13 @@ impl TokenState {
         // A semaphore's door opens sooner than its slots do, but the caller wants a slot.
         let settings = &*self.config.settings;
         let settings = settings.role.slots_behind().unwrap_or(settings);
-        let pause = self.pause_of(index, settings.pause_rule, uptime);
-        if let Obstacle::Pause(left) = Obstacle::from_reply(holder) {
-            let wait = pause.left().max(Some(left));
+        let quarantine = self.quarantine_of(index, settings.quarantine_rule, uptime);
+        if let Obstacle::Quarantine(left) = Obstacle::from_reply(holder) {
+            let wait = quarantine.left().max(Some(left));
             return Some(self.withheld(index, Withheld { wait }, settings));
         }
         let ago = self.engine.clock.now().saturating_since(sent);
-        let withheld = pause.vote(ago).err()?;
+        let withheld = quarantine.vote(ago).err()?;
         if withheld.wait.is_none() || !self.is_other_candidate(holder, sent) {
             return None;
         }

@@ -372,11 +372,11 @@ impl NodeError {
         message
     }
 
-    /// Returns the end of the library's message, if one of `errors` is the default pause. A test may meet
+    /// Returns the end of the library's message, if one of `errors` is the default quarantine. A test may meet
     /// it, because a server in a container looks like a remote one.
     #[doc(hidden)]
     pub fn way_out_of_pause(errors: &[Self]) -> &'static str {
-        let is_paused = |error: &Self| {
+        let is_in_quarantine = |error: &Self| {
             matches!(
                 error,
                 Self::Withheld {
@@ -385,7 +385,7 @@ impl NodeError {
                 }
             )
         };
-        if errors.iter().any(is_paused) {
+        if errors.iter().any(is_in_quarantine) {
             "; for a server that only tests use, add ?restart_guard=off to its URL"
         } else {
             ""

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use crate::engine::Engine;
-use crate::protocol::{LocalRecord, PauseMode};
+use crate::protocol::{LocalRecord, QuarantineMode};
 
 /// A place on this machine for 48 bytes about one job, for [`Once::memory`](crate::Once::memory).
 /// [`JobFile`](crate::JobFile) keeps them in a file.
@@ -49,7 +49,7 @@ pub(super) fn counts(engine: &Engine, at_most_once: bool) -> bool {
         .filter_map(|node| node.server_run())
         .peekable();
     let is_on_loopback = servers.peek().is_some() && servers.all(|server| server.is_local);
-    at_most_once || !(is_on_loopback || engine.defaults.pause_mode == PauseMode::Off)
+    at_most_once || !(is_on_loopback || engine.defaults.quarantine_mode == QuarantineMode::Off)
 }
 
 /// A local record that ends with its process.

@@ -16,8 +16,8 @@ use crate::protocol::node::{self, Lock, NodeToken, Queue, Step};
 pub use crate::protocol::node::{Placed, Succession};
 use crate::protocol::server::DataLoss;
 use crate::protocol::{
-    Expiry, Extended, Fence, IfFree, Instant, InvalidOption, LockName, PauseRule, Proposal, Round,
-    Ticket, Token,
+    Expiry, Extended, Fence, IfFree, Instant, InvalidOption, LockName, Proposal, QuarantineRule,
+    Round, Ticket, Token,
 };
 
 /// A request for a lease: this name, for this token, for this long.
@@ -32,10 +32,10 @@ pub struct Claim {
     pub expiry: Expiry,
     /// The proposed fence, if the attempt asks for a fence.
     pub fence: Option<Proposal>,
-    /// True if all clients pause for the longest expiry after a failover.
-    pub(crate) trusts_pause: bool,
-    /// Present if the node should write nothing while its pause keeps the lock from being granted.
-    pub(crate) pause_rule: Option<PauseRule>,
+    /// True if all clients keep a quarantine of the longest expiry after a failover.
+    pub(crate) trusts_quarantine: bool,
+    /// Present if the node should write nothing while its quarantine keeps the lock from being granted.
+    pub(crate) quarantine_rule: Option<QuarantineRule>,
     pub(crate) purpose: Purpose,
 }
 
@@ -83,8 +83,8 @@ impl Claim {
             token,
             expiry,
             fence: None,
-            trusts_pause: false,
-            pause_rule: None,
+            trusts_quarantine: false,
+            quarantine_rule: None,
             purpose: Purpose::Work,
         }
     }
@@ -190,7 +190,7 @@ pub struct Entered {
     pub micros: u64,
     /// How soon the client has to poll again, if the node cannot push grants to this client.
     pub ask_within: Option<Duration>,
-    /// When all these waiters must ask again, because a pause has kept them from a place or a grant.
+    /// When all these waiters must ask again, because a quarantine has kept them from a place or a grant.
     pub(crate) held_back_for: Option<Duration>,
 }
 

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use crate::protocol::server::DataLoss;
-use crate::protocol::{Holder, PauseMode, PauseRule, TimeLeft};
+use crate::protocol::{Holder, QuarantineMode, QuarantineRule, TimeLeft};
 use crate::sync::Mutex;
 use crate::sys::presence::PresenceSocket;
 
@@ -23,8 +23,8 @@ use crate::sys::presence::PresenceSocket;
 pub(crate) struct Watch {
     /// The prefix of the client's keys.
     pub(crate) prefix: String,
-    /// A client that never pauses still opens its presence sockets.
-    pub(crate) mode: PauseMode,
+    /// A client without a quarantine still opens its presence sockets.
+    pub(crate) mode: QuarantineMode,
     pub(crate) presence: Weak<Presence>,
     /// The client, and its index for this node.
     pub(crate) watcher: Option<(Weak<dyn Watcher>, usize)>,
@@ -43,34 +43,34 @@ pub(crate) trait Watcher: Send + Sync {
     fn has_lease_on(&self, node: usize) -> bool;
 
     /// Returns true if too few nodes can grant a lock with this `rule` now.
-    fn lacks_quorum(&self, rule: PauseRule) -> bool;
+    fn lacks_quorum(&self, rule: QuarantineRule) -> bool;
 }
 
-/// How long a holder may put its lease back after it has learnt of the loss, unless the server pauses for longer.
+/// How long a holder may put its lease back after it has learnt of the loss, unless the server's quarantine lasts longer.
 pub(crate) const PUT_BACK_TIME: Duration = Duration::from_secs(1);
 
 /// What keeps a caller from a lock.
 pub(crate) enum Obstacle<H = Holder> {
     Holder(H),
     /// The lock is free, but the node will not grant it for this long.
-    Pause(Duration),
+    Quarantine(Duration),
 }
 
-/// A node's replies can only name a holder, and a wrapper may copy that by its token and its time. So a pause
+/// A node's replies can only name a holder, and a wrapper may copy that by its token and its time. So a quarantine
 /// crosses the [`Node`](super::Node) as a holder with this token.
-const PAUSE_TOKEN: &str = "redsync:paused";
+const QUARANTINE_TOKEN: &str = "redsync:paused";
 
 impl Obstacle {
     pub(crate) fn into_reply(self) -> Holder {
         match self {
             Self::Holder(holder) => holder,
-            Self::Pause(left) => Holder::new(PAUSE_TOKEN, TimeLeft::For(left)),
+            Self::Quarantine(left) => Holder::new(QUARANTINE_TOKEN, TimeLeft::For(left)),
         }
     }
 
     pub(crate) fn from_reply(holder: &Holder) -> Obstacle<&Holder> {
         match holder.time_left() {
-            TimeLeft::For(left) if holder.token() == PAUSE_TOKEN => Obstacle::Pause(left),
+            TimeLeft::For(left) if holder.token() == QUARANTINE_TOKEN => Obstacle::Quarantine(left),
             _ => Obstacle::Holder(holder),
         }
     }

@@ -5,7 +5,7 @@ use redsync_proto::failover::Epoch;
 use super::deployment::Deployment;
 use super::state::{Connection, Identity, Marker, Request, Role, State};
 use crate::rules::Rule;
-use crate::time::{quarantine, ticks};
+use crate::time::{quarantine_length, ticks};
 
 impl Deployment {
     /// (a) The script that reads the marker of `server`, and writes it if it is missing or names
@@ -171,8 +171,8 @@ impl Deployment {
             0
         };
         let epoch = self.epoch_unless_broken(Rule::CutOffPrimariesAreAwaited, marker);
-        quarantine(longest)
-            .pause(epoch.uptime())
+        quarantine_length(longest)
+            .quarantine(epoch.uptime())
             .vote(ticks(sent))
             .is_ok()
     }

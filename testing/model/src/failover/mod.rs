@@ -46,7 +46,7 @@
 //! it follows. And no replica returns to a former primary that has clients without sentinels;
 //! otherwise there would be no L either.
 //!
-//! The decisions are the library's own: `redsync_proto::failover` and `Quarantine`. The model
+//! The decisions are the library's own: `redsync_proto::failover` and `QuarantineLength`. The model
 //! supplies the order of the requests, and what servers and sentinels reply. `tests/marker.rs`
 //! holds the Lua scripts of (a) and (k) to the same functions.
 //!

@@ -112,7 +112,7 @@ impl Deployment {
         if !self.is_current_version(client) || time_left == 0 {
             return false;
         }
-        if !self.keeps(Rule::PausesNeedTheSentinels) {
+        if !self.keeps(Rule::QuarantinesNeedTheSentinels) {
             connection.named = 0;
         }
         // A new primary refuses writes for a moment, but one that is cut off does so for ever. Only a
@@ -170,7 +170,7 @@ impl Deployment {
         let age = if connection.has_own_marker {
             connection.marker.age
         } else {
-            observed.record_pause(ticks(connection.named));
+            observed.record_quarantine(ticks(connection.named));
             0
         };
         let expiry = self.unless_mutant(Rule::NoPrimaryGoesUnseen, self.expiries[client], u8::MAX);

@@ -406,8 +406,9 @@ impl Deployment {
         // (j)
         let is_inherited = |marker: &Marker| {
             let is_predecessor_s = |it: Predecessor| it.identity == marker.identity;
-            predecessor
-                .is_some_and(|it| is_predecessor_s(it) || !self.keeps(Rule::PausesHaveNotBegun))
+            predecessor.is_some_and(|it| {
+                is_predecessor_s(it) || !self.keeps(Rule::QuarantinesHaveNotBegun)
+            })
         };
         if let Some(marker) = stamped.or(it
             .keys
@@ -482,13 +483,13 @@ impl Deployment {
         }
         // A holder may take its lease again where the server has lost it.
         // (k) A holder also ends another lease while no grant can count.
-        let is_paused = server
+        let is_in_quarantine = server
             .keys
             .marker
             .is_some_and(|marker| self.epoch(marker).contested().is_some());
         let displaces = request.extends
             && self.is_current_version(client)
-            && (is_paused || !self.keeps(Rule::DisplacingEndsWithThePause));
+            && (is_in_quarantine || !self.keeps(Rule::DisplacingEndsWithTheQuarantine));
         let is_free = (server.keys.lease.is_none() || displaces) && self.may_put_back(me, request);
         if !server.accepts_writes() || !is_free && !server.is_leased_to(client) {
             state.clients[client].request = None;

@@ -124,14 +124,14 @@ fn only_a_later_sight_undoes_a_replacement_and_a_demotion() {
 #[test]
 fn a_gap_of_an_expiry_may_hide_another_primary_and_a_pause_does_not_erase_it() {
     let (mut former, expiry) = (FormerPrimary::seen(seconds(7)), seconds(8));
-    former.record_pause(Duration::ZERO);
+    former.record_quarantine(Duration::ZERO);
     former.grow_older(seconds(7));
     assert!(former.is_only_rival(Duration::ZERO, expiry));
     former.grow_older(seconds(1));
     assert!(
         former.is_only_rival(seconds(1), expiry) && !former.is_only_rival(Duration::ZERO, expiry)
     );
-    former.record_pause(Duration::ZERO);
+    former.record_quarantine(Duration::ZERO);
     assert!(!former.is_only_rival(seconds(1), expiry));
 }
 

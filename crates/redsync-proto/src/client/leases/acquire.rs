@@ -12,7 +12,7 @@ use core::time::Duration;
 
 use super::requests::{Kind, Request, RequestState};
 use super::{Leases, NodeState, RequestNumber, Standing};
-use crate::{Extended, Fence, IfFree, Instant, Pause, Withheld};
+use crate::{Extended, Fence, IfFree, Instant, Quarantine, Withheld};
 
 /// The duration of the leases that a request asks for.
 #[derive(Clone, Copy, Debug)]
@@ -219,7 +219,7 @@ impl Leases {
 
 impl Leases {
     /// Records that `node` granted the lease in reply to request `number`, with its counter at
-    /// `fence`. `pause` is the node's, as of after the grant.
+    /// `fence`. `quarantine` is the node's, as of after the grant.
     ///
     /// # Errors
     ///
@@ -230,12 +230,12 @@ impl Leases {
         node: usize,
         number: RequestNumber,
         fence: Option<Fence>,
-        pause: Pause,
+        quarantine: Quarantine,
         now: Instant,
     ) -> Result<(), Withheld> {
         let request = self.answered(node, number);
         let sent = request.map_or(Instant::default(), |request| request.sent);
-        let vote = pause.vote(now.saturating_since(sent));
+        let vote = quarantine.vote(now.saturating_since(sent));
 
         // A reply that was on its way while the node released the token is out of date.
         if self.nodes[node].state == NodeState::Released {
@@ -247,8 +247,9 @@ impl Leases {
         }
 
         let unconfirmed = self.nodes[node].unconfirmed;
-        if unconfirmed.is_some_and(|(_, sent)| pause.vote(now.saturating_since(sent)).is_ok()) {
-            // The earlier, unconfirmed grant also came after the pause.
+        if unconfirmed.is_some_and(|(_, sent)| quarantine.vote(now.saturating_since(sent)).is_ok())
+        {
+            // The earlier, unconfirmed grant also came after the quarantine.
             self.nodes[node].unconfirmed = None;
         }
 
@@ -389,7 +390,7 @@ impl Leases {
     }
 
     /// Records that `node` pushed a grant, with its counter at `fence`, for the queue entry that
-    /// request `number` set. `pause` is `None` if the client must confirm the push with a request.
+    /// request `number` set. `quarantine` is `None` if the client must confirm the push with a request.
     ///
     /// SAFETY RULE (protocol §7): the client does not know when the node granted the lease, but it
     /// was after the client sent that request. So the lease counts from there. A grant is stale if
@@ -400,7 +401,7 @@ impl Leases {
         node: usize,
         number: RequestNumber,
         fence: Option<Fence>,
-        pause: Option<Pause>,
+        quarantine: Option<Quarantine>,
         now: Instant,
     ) -> Push {
         if self.is_released {
@@ -420,7 +421,9 @@ impl Leases {
         };
 
         record.last_push = record.last_push.max(number);
-        if pause.is_none_or(|pause| pause.vote(now.saturating_since(request.sent)).is_err()) {
+        if quarantine
+            .is_none_or(|quarantine| quarantine.vote(now.saturating_since(request.sent)).is_err())
+        {
             self.grant_unconfirmed(node, number, request.sent);
             return Push::Unconfirmed;
         }

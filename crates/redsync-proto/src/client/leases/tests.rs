@@ -4,7 +4,7 @@ mod fences;
 mod release;
 
 use super::*;
-use crate::{Holder, Pause, TimeLeft};
+use crate::{Holder, Quarantine, TimeLeft};
 
 type Extended = crate::Extended<Holder>;
 type Released = crate::Released<Holder>;
@@ -87,18 +87,18 @@ fn grant(
     now: Instant,
 ) {
     leases
-        .granted(node, number, fence, Pause::None, now)
+        .granted(node, number, fence, Quarantine::None, now)
         .unwrap();
 }
 
 /// Passes in a grant that node 0 pushed to the queue entry that request `number` set.
 fn push(leases: &mut Leases, number: RequestNumber, now: u64) -> Push {
-    leases.pushed(0, number, None, Some(Pause::None), at(now))
+    leases.pushed(0, number, None, Some(Quarantine::None), at(now))
 }
 
 fn grant_unconfirmed(leases: &mut Leases, node: usize, number: RequestNumber) {
     leases
-        .granted(node, number, None, Pause::Unknown, at(0))
+        .granted(node, number, None, Quarantine::Unknown, at(0))
         .unwrap_err();
 }
 

@@ -52,7 +52,7 @@ impl TokenState {
     /// SAFETY RULE (protocol §10): the client does not know whether the lock was held without
     /// interruption. So adopting needs the same votes as acquiring.
     async fn refuse_after_failover(&self, sent: Instant) -> Result<(), Error> {
-        let rule = self.config.settings.pause_rule;
+        let rule = self.config.settings.quarantine_rule;
         if !rule.is_guard() {
             return Ok(());
         }
@@ -73,7 +73,7 @@ impl TokenState {
             && let Some((index, uptime)) = uptimes.next().await
         {
             let ago = self.engine.clock.now().saturating_since(sent);
-            match uptime.map(|uptime| rule.pause(None, uptime).vote(ago)) {
+            match uptime.map(|uptime| rule.quarantine(None, uptime).vote(ago)) {
                 Ok(Ok(())) => votes += 1,
                 Ok(Err(Withheld { wait })) => {
                     withheld.push(NodeError::withheld(self.engine.node_name(index), wait));

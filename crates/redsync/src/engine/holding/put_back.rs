@@ -22,7 +22,7 @@ use crate::events;
 use crate::node::watch::{PUT_BACK_TIME, Watcher};
 use crate::node::{Claim, Extended, IfFree, Node, NodeFault, Purpose, Uptime};
 use crate::protocol::server::DataLoss;
-use crate::protocol::{Expiry, Instant, PauseMode, PauseRule, Token};
+use crate::protocol::{Expiry, Instant, QuarantineMode, QuarantineRule, Token};
 use crate::runtime::cold;
 
 /// What a client's nodes have reported.
@@ -152,10 +152,10 @@ impl Watcher for Engine {
         })
     }
 
-    fn lacks_quorum(&self, rule: PauseRule) -> bool {
+    fn lacks_quorum(&self, rule: QuarantineRule) -> bool {
         let cannot_grant = |node: &&Arc<dyn Node>| {
-            let pause = rule.pause(node.server_run(), Uptime::Unbroken);
-            pause.left().is_some() || node.connecting(None).is_some()
+            let quarantine = rule.quarantine(node.server_run(), Uptime::Unbroken);
+            quarantine.left().is_some() || node.connecting(None).is_some()
         };
         self.nodes.iter().filter(cannot_grant).count() > self.quorum.tolerated()
     }
@@ -174,7 +174,7 @@ impl Engine {
 
 impl TokenState {
     fn may_put_back(&self) -> bool {
-        self.config.settings.pause_rule.mode() != PauseMode::Off
+        self.config.settings.quarantine_rule.mode() != QuarantineMode::Off
     }
 
     /// Returns true if any node has reported anything since the token was drawn.
@@ -193,14 +193,21 @@ impl TokenState {
         }
         let answered = self.last_answered_notice(node)?;
 
-        let (now, rule) = (self.engine.clock.now(), self.config.settings.pause_rule);
-        let is_paused = || self.pause_of(node, rule, Uptime::Unbroken).left().is_some();
+        let (now, rule) = (
+            self.engine.clock.now(),
+            self.config.settings.quarantine_rule,
+        );
+        let is_in_quarantine = || {
+            self.quarantine_of(node, rule, Uptime::Unbroken)
+                .left()
+                .is_some()
+        };
         let is_open = |notice: &Notice| {
             let is_recent = now < notice.at + PUT_BACK_TIME;
             notice.number > answered
                 && match notice.cause {
                     DataLoss::Flush => is_recent && self.config.options().renew,
-                    _ => is_recent || is_paused(),
+                    _ => is_recent || is_in_quarantine(),
                 }
         };
         let open = self.engine.notices.of(node).into_iter().filter(is_open);
@@ -319,7 +326,7 @@ impl TokenState {
     pub(in crate::engine) fn purpose_in_queue(&self, index: usize, was_queued: bool) -> Purpose {
         if self.holds_back_after_flush(index) {
             Purpose::EnterAfterFlush
-        } else if was_queued && self.config.claim.pause_rule.is_some() {
+        } else if was_queued && self.config.claim.quarantine_rule.is_some() {
             Purpose::Requeue
         } else {
             Purpose::Work

@@ -123,7 +123,7 @@ impl TokenState {
         // With a fence, the handover would raise the node's counter beyond the holder's.
         let claim = Claim {
             fence: None,
-            pause_rule: None,
+            quarantine_rule: None,
             ..config.claim
         };
         let place = Place::new(claim, Ticket::HOLDER, Round::HOLDER);

@@ -217,7 +217,7 @@ impl Request {
         let timeout = timeouts.max().unwrap_or_default();
         let expiries = configs.clone().map(|config| config.settings.chosen_expiry);
         let patience = Patience::of(expiries.max().unwrap_or_default());
-        let has_restart_guard = configs.any(|config| config.settings.pause_rule.is_guard());
+        let has_restart_guard = configs.any(|config| config.settings.quarantine_rule.is_guard());
 
         let node = Arc::clone(&engine.nodes[index]);
         let client = engine.client.clone();

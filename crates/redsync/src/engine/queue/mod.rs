@@ -72,7 +72,7 @@ impl Queue {
 
         // This runs in a synchronous callback, so it polls only once. If the uptime is not known at
         // once, the grant stays unconfirmed until the heartbeat task has asked the node.
-        let uptime = if handle.state.config.settings.pause_rule.is_guard() {
+        let uptime = if handle.state.config.settings.quarantine_rule.is_guard() {
             let mut context = Context::from_waker(Waker::noop());
             let mut uptime = engine.nodes[index].uptime(&grant.name);
             match uptime.as_mut().poll(&mut context) {
@@ -255,7 +255,7 @@ impl Queue {
         for (entry, number) in parts {
             let state = &entry.waiter.state;
             state.failed(index, *number, &error);
-            // The waiter may miss a whole pause, and no other node has the counter.
+            // The waiter may miss a whole quarantine, and no other node has the counter.
             state.lock().proposes_the_time |= state.engine.nodes.len() == 1;
         }
 
@@ -401,7 +401,7 @@ impl NodeView {
         self.holder.is_some() || self.failing.is_some() || self.withheld.is_some()
     }
 
-    /// Returns why the node does not vote. A pause has only the time that is left by `now`.
+    /// Returns why the node does not vote. A quarantine has only the time that is left by `now`.
     fn failure(&self, now: Instant) -> Option<NodeError> {
         let (mut error, found) = self.failing.clone().or_else(|| self.withheld.clone())?;
         if let NodeError::Withheld {
@@ -455,11 +455,11 @@ impl TokenState {
     /// Records a grant that node `index` pushed, and returns whether it counts.
     pub(super) fn pushed(&self, index: usize, grant: &Grant, uptime: Uptime) -> Push {
         let now = self.engine.clock.now();
-        let pause = (!self.needs_confirmation(index, grant, now))
-            .then(|| self.pause_of(index, self.config.settings.pause_rule, uptime));
+        let quarantine = (!self.needs_confirmation(index, grant, now))
+            .then(|| self.quarantine_of(index, self.config.settings.quarantine_rule, uptime));
         self.lock()
             .leases
-            .pushed(index, grant.round.into(), grant.fence, pause, now)
+            .pushed(index, grant.round.into(), grant.fence, quarantine, now)
     }
 
     /// Returns true if node `index` must confirm `grant` in a reply before it counts. Other

@@ -193,14 +193,14 @@ fn opaque<T: Send + Sync + 'static>(value: T) -> Opaque<T> {
 
 impl Engine {
     /// Registers the listeners, once. A node skips the queue entries of a client that has none, and its
-    /// handshakes collect no evidence for that client's pause.
+    /// handshakes collect no evidence for that client's quarantine.
     pub(in crate::engine) fn listen(&self) {
         let listen = |index| {
             let waiters = self.waiters.get().cloned().unwrap_or_default();
             let listener: Arc<dyn Listener> = Arc::new(GrantListener { index, waiters });
             let client = self.client.with_watch(Watch {
                 prefix: self.defaults.prefix.iter().map(|it| it.as_str()).collect(),
-                mode: self.defaults.pause_mode,
+                mode: self.defaults.quarantine_mode,
                 presence: Weak::clone(&self.presence),
                 watcher: Some((Weak::<Self>::clone(&self.this), index)),
             });

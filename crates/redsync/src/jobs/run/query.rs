@@ -139,7 +139,7 @@ impl Call {
         // Before the replies, so that a run which ends meanwhile is not taken for a lost one.
         let local = job.local.load();
 
-        let rule = self.config.settings.pause_rule;
+        let rule = self.config.settings.quarantine_rule;
         let avoids_doubt = job.at_most_once || job.runs_if_unknown == Some(false);
         let replies = engine.ask_all(RequestKind::Look, self.query_timeout(), |node| {
             let (store, mut query) = (self.store.clone(), query.clone());

@@ -14,7 +14,7 @@ use crate::engine::broadcast::NodeResult;
 use crate::error::Error;
 use crate::node::{Claim, Holder, Node, NodeFault, Uptime};
 use crate::protocol::{
-    Expiry, LockName, Losses, Order, PauseRule, Period, Reading, RecordedRun, RunRecord, Token,
+    Expiry, LockName, Losses, Order, Period, QuarantineRule, Reading, RecordedRun, RunRecord, Token,
 };
 use crate::sync::join_all;
 
@@ -25,7 +25,7 @@ pub(crate) struct PeriodicQuery {
     /// How long ago the caller arrived.
     pub(crate) waited: Duration,
     /// How the job's lock treats a server that has restarted.
-    pub(crate) rule: PauseRule,
+    pub(crate) rule: QuarantineRule,
     /// True if the job would rather not run than run twice.
     pub(crate) avoids_doubt: bool,
 }

@@ -13,8 +13,8 @@ use crate::admin::inspect::Inspection;
 use crate::error::{Error, Operation};
 use crate::node::{Holder, Node, NodeFault, Uptime};
 use crate::protocol::{
-    Entry, Expiry, JobQuery, LockName, Losses, Order, PauseMode, PauseRule, Reading, RecordedRun,
-    RunRecord, ScheduledRuns, ScheduledTime, token_id,
+    Entry, Expiry, JobQuery, LockName, Losses, Order, QuarantineMode, QuarantineRule, Reading,
+    RecordedRun, RunRecord, ScheduledRuns, ScheduledTime, token_id,
 };
 
 /// Answers the `query` of a call for `time`, on one node. `rule` says how the job's lock treats a server that has lost
@@ -24,7 +24,7 @@ pub(crate) async fn query(
     store: &JobStore,
     time: ScheduledTime,
     query: &JobQuery,
-    rule: PauseRule,
+    rule: QuarantineRule,
 ) -> Result<NodeAnswer, NodeFault> {
     let began = store.engine.clock.now();
     let (stored, order) = tokio::join!(
@@ -49,7 +49,7 @@ pub(crate) async fn query(
         losses: Losses::default(),
     };
     // Tests turn the restart guard off, empty their server, and expect the job to run again.
-    if rule.mode() != PauseMode::Off && query.needs_losses(&reading) {
+    if rule.mode() != QuarantineMode::Off && query.needs_losses(&reading) {
         reading.losses = stored.losses(node).await?;
     }
 

@@ -51,7 +51,7 @@ use super::{
     Look, Node, NodeFault, Offer, Offered, Page, Place, Released, Search, Succession, Uptime,
 };
 use crate::node::watch::Watch;
-use crate::protocol::{Expiry, LockName, Losses, PauseMode, ServerRun, Token};
+use crate::protocol::{Expiry, LockName, Losses, QuarantineMode, ServerRun, Token};
 use crate::protocol::{RequestTimeout, TimeoutFactor};
 use crate::sync::Mutex;
 
@@ -143,10 +143,10 @@ impl RedisNode {
             .is_some_and(|known| known.is_replica())
     }
 
-    /// Makes the next handshakes collect the evidence for a pause, without a client. Only `redsync doctor`
+    /// Makes the next handshakes collect the evidence for a quarantine, without a client. Only `redsync doctor`
     /// uses this.
     #[doc(hidden)]
-    pub fn watch(&self, prefix: &str, mode: PauseMode) {
+    pub fn watch(&self, prefix: &str, mode: QuarantineMode) {
         let (prefix, presence) = (prefix.to_owned(), Weak::new());
         if let Some(server) = self.route.single() {
             server.watch(&Watch {
@@ -361,7 +361,7 @@ impl Node for RedisNode {
     }
 
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look> {
-        Box::pin(ops::paused::inspect(&self.route, name))
+        Box::pin(ops::quarantine::inspect(&self.route, name))
     }
 
     fn holders<'a>(&'a self, names: &'a [LockName]) -> Option<Answer<'a, Vec<Option<Holder>>>> {

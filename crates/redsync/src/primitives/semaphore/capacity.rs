@@ -39,7 +39,7 @@ impl CapacityLease {
         let named = settings.named(settings.name.slots_mark()?);
         let mut claim = named.config_for(slots.token()?, None).claim;
         // All clients share this token, so it keeps no holder from putting anything back.
-        claim.pause_rule = None;
+        claim.quarantine_rule = None;
 
         // With a fence, a server renews the lease of the same token in one round trip. Without one,
         // it needs two. If the node's fence counter changes, that also shows that the node has lost

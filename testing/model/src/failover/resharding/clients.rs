@@ -9,7 +9,7 @@ use redsync_proto::young_marker::{self, Departure, Sighting};
 use super::cluster::{Cluster, Counts, OTHER, Role, Server, Setup, TRUSTED, Times};
 use super::{Resharding, Twist};
 use crate::rules::Rule;
-use crate::time::{TICK, quarantine, ticks};
+use crate::time::{TICK, quarantine_length, ticks};
 
 impl Resharding {
     /// True if the second client would get the lock by asking `server` now.
@@ -21,8 +21,8 @@ impl Resharding {
         if executor != server && self.keeps(Rule::ImportersAreJudged) {
             uptime = uptime_during_move(uptime, self.epoch(cluster[executor].marker));
         }
-        let quarantine = quarantine(self.times.expiry);
-        cluster[executor].lease == 0 && quarantine.pause(uptime).vote(ticks(0)).is_ok()
+        let length = quarantine_length(self.times.expiry);
+        cluster[executor].lease == 0 && length.quarantine(uptime).vote(ticks(0)).is_ok()
     }
 
     /// The holder sends an extension to the owner in its slot map.

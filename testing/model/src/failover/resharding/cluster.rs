@@ -469,7 +469,7 @@ pub(super) struct Times {
 }
 
 impl Times {
-    /// The length of a pause. All greater ages count as this one.
+    /// The length of a quarantine. All greater ages count as this one.
     pub(super) const fn long(self) -> u8 {
         self.cut_off + self.expiry
     }

@@ -273,7 +273,7 @@ impl State {
     fn is_hole(&self, world: &Resharding, event: Event) -> bool {
         let (cluster, holder) = (&self.cluster, &self.holder);
         match event {
-            // The slot leaves a primary during its pause: for a server whose own pause ends
+            // The slot leaves a primary during its quarantine: for a server whose own quarantine ends
             // earlier, or before the holder has heard of the primary that was replaced.
             Event::FinishMove => {
                 let source = cluster[cluster.owner];

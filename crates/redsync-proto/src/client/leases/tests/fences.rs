@@ -10,8 +10,10 @@ fn grant_after_restart(
     fence: Option<Fence>,
     now: Instant,
 ) {
-    let pause = Pause::since(now.saturating_since(at(0)), Duration::from_millis(8082));
-    leases.granted(node, number, fence, pause, now).unwrap();
+    let quarantine = Quarantine::since(now.saturating_since(at(0)), Duration::from_millis(8082));
+    leases
+        .granted(node, number, fence, quarantine, now)
+        .unwrap();
 }
 
 fn fence(number: u64) -> Fence {

@@ -9,7 +9,7 @@
 //! | refuses the client's certificate, or shows one that the client refuses | ends there | |
 //! | refuses the connection, or is a replica | skips it | |
 //! | closes without a reply | skips it | The client returns to it, if it has used it or spoken TLS with it. |
-//! | accepts, and stays silent | skips it after a while | The client pauses, and returns to it. |
+//! | accepts, and stays silent | skips it after a while | A quarantine follows. The client returns to it. |
 //!
 //! A client that has yet to return is on a [`Detour`].
 
@@ -188,7 +188,7 @@ impl Dialler {
 
     /// Returns a primary at another address, once the first has accepted a connection and stays silent.
     ///
-    /// SAFETY RULE (protocol §5): with the failover guard, skipping an address starts no pause. So such a client
+    /// SAFETY RULE (protocol §5): with the failover guard, skipping an address starts no quarantine. So such a client
     /// skips a silent address only on the way to the server that it has used.
     async fn pass_silence(
         &self,

@@ -272,7 +272,7 @@ pub(crate) fn parse_uptime(server: &str) -> Option<Duration> {
 ///
 /// SAFETY RULE (protocol §10): the uptime is a difference of whole seconds on the server's clock, so the
 /// server may have started at the end of that second. Redis takes its uptime and its time from one
-/// reading. With the fraction of that time, all clients find the same start, and their pauses end together.
+/// reading. With the fraction of that time, all clients find the same start, and their quarantines end together.
 pub(crate) fn age_of_first_second(server: &str) -> Option<Duration> {
     let uptime = parse_uptime(server)?;
     let micros = field(server, "server_time_usec")

@@ -109,13 +109,13 @@ pub(super) fn finding(severity: Severity, risk: RiskySetting) -> Finding {
     Finding::new(severity, risk.kind, risk.message).with_fix(risk.fix)
 }
 
-/// Finds replicas that may take over an address whose URL does not allow for that. `has_pause` is true if
+/// Finds replicas that may take over an address whose URL does not allow for that. `has_quarantine` is true if
 /// the client waits after a start.
 pub(super) async fn unguarded_failover(
     route: &Route,
     name: &LockName,
     info: &str,
-    has_pause: bool,
+    has_quarantine: bool,
 ) -> Option<Finding> {
     let has_only_placeholder = route.address().is_some_and(|it| it.has_no_replica)
         && Replication::parse(info).has_placeholder();
@@ -134,7 +134,7 @@ pub(super) async fn unguarded_failover(
             Err(fault) => is_denied(&fault) || !faults::is_command_refusal(&fault),
         };
 
-    let message = if has_pause && can_be_guarded && route.failover() == Failover::Never {
+    let message = if has_quarantine && can_be_guarded && route.failover() == Failover::Never {
         "it has replicas: if one takes over this address, holders may lose their locks; and if this \
          server serves for over 12 s more, the replica may grant a lock that is still held"
     } else {
@@ -187,7 +187,7 @@ pub(super) fn unguarded_restart(route: &Route, info: &str, fsync: &str) -> Optio
     })
 }
 
-/// Finds what a restart costs while the default pause protects the locks. `fsync` is empty if it is unknown.
+/// Finds what a restart costs while the default quarantine protects the locks. `fsync` is empty if it is unknown.
 pub(super) fn forgotten_jobs(info: &str, fsync: &str) -> Option<Finding> {
     let (event, setting, fix) = match (info::field(info, "aof_enabled"), fsync) {
         _ if Product::from_info(info) == Product::Dragonfly => (

@@ -9,7 +9,7 @@ use super::data_loss::{
     unguarded_failover, unguarded_restart,
 };
 use super::failover_time::{
-    Tuning, failover_pause, longest_cut_off, slow_failover, unbacked_cut_off,
+    Tuning, failover_quarantine, longest_cut_off, slow_failover, unbacked_cut_off,
 };
 use super::finding::{Finding, Severity};
 use super::flushes::unheard_flushes;
@@ -35,7 +35,7 @@ use crate::node::redis::wire::Command;
 use crate::node::{FaultKind, NodeFault, Remedy};
 use crate::protocol::words::{clean, in_words};
 use crate::protocol::{
-    Expiry, LockName, PauseMode, PauseRule, RequestTimeout, ServerRun, Uptime, Withheld,
+    Expiry, LockName, QuarantineMode, QuarantineRule, RequestTimeout, ServerRun, Uptime, Withheld,
 };
 
 /// What a server says about itself, and what it means for locks: the result of
@@ -106,7 +106,7 @@ pub(crate) async fn examine(
         cut_off,
         uptime: uptime.unwrap_or(Uptime::Unknown),
         round_trip,
-        // The pause for a silent address is this client's own, and has a finding of its own.
+        // The quarantine for a silent address is this client's own, and has a finding of its own.
         run: (route.single().and_then(|server| server.server_run())).map(|run| ServerRun {
             silent_address: None,
             ..run
@@ -138,7 +138,7 @@ struct Examiner<'a> {
     cut_off: Option<Duration>,
     uptime: Uptime,
     round_trip: Duration,
-    /// Present on a plain server, unless its pause is off.
+    /// Present on a plain server, unless its quarantine is off.
     run: Option<ServerRun>,
     tuning: Tuning,
     report: ServerReport,
@@ -192,7 +192,7 @@ impl Examiner<'_> {
         findings.extend(self.slow_failover(node_timeouts.longest(), &findings).await);
         let (restart_risk, advises_restart_guard) = self.restart_risk();
         findings.extend(restart_risk);
-        findings.extend(self.pause(&findings));
+        findings.extend(self.quarantine(&findings));
         findings.extend(hidden_replicas(route, info));
         findings.extend(node_timeouts.differences(route.failover()));
         findings.extend(refused_logins(&members));
@@ -276,7 +276,7 @@ impl Examiner<'_> {
     }
 
     /// Finds that the server's vote does not count.
-    fn pause(&self, earlier: &[Finding]) -> Option<Finding> {
+    fn quarantine(&self, earlier: &[Finding]) -> Option<Finding> {
         let withheld = self.withheld()?;
         // If the server refuses the marker script, that error explains the unknown uptime.
         let is_explained = earlier.iter().any(|it| it.severity == Severity::Error);
@@ -286,8 +286,8 @@ impl Examiner<'_> {
 
     fn withheld(&self) -> Option<Withheld> {
         let (mode, expiry) = match self.restart_guard {
-            true => (PauseMode::Guard, self.longest_expiry()),
-            false => (PauseMode::Default, self.expiry),
+            true => (QuarantineMode::Guard, self.longest_expiry()),
+            false => (QuarantineMode::Default, self.expiry),
         };
         withheld_by(mode, (expiry, self.max_expiry), self.run, self.uptime)
     }
@@ -318,7 +318,7 @@ impl Examiner<'_> {
         let cut_off = self
             .cut_off
             .map(|cut_off| longest_cut_off(route, cut_off, results.node_timeout));
-        let pause = failover_pause(
+        let quarantine = failover_quarantine(
             route,
             cut_off,
             longest,
@@ -327,8 +327,8 @@ impl Examiner<'_> {
             &results.findings,
         );
         Examination {
-            failover_pause: pause.as_ref().map(|(pause, _)| *pause),
-            shorter_pause: pause.and_then(|(_, advice)| advice),
+            failover_pause: quarantine.as_ref().map(|(quarantine, _)| *quarantine),
+            shorter_pause: quarantine.and_then(|(_, advice)| advice),
             details,
             advises_restart_guard: results.advises_restart_guard,
             server: Product::from_info(info).with_version(info),
@@ -522,17 +522,17 @@ fn check_latency(round_trip: Duration, timeout: RequestTimeout) -> Option<Findin
 
 /// Returns why the restart guard withholds a node's vote, if it does.
 pub(super) fn withheld(uptime: Uptime, expiry: Expiry) -> Option<Withheld> {
-    withheld_by(PauseMode::Guard, (expiry, None), None, uptime)
+    withheld_by(QuarantineMode::Guard, (expiry, None), None, uptime)
 }
 
 fn withheld_by(
-    mode: PauseMode,
+    mode: QuarantineMode,
     (expiry, max_expiry): (Expiry, Option<Expiry>),
     run: Option<ServerRun>,
     uptime: Uptime,
 ) -> Option<Withheld> {
-    let rule = PauseRule::usual(mode, expiry.as_duration(), max_expiry)?;
-    rule.pause(run, uptime).vote(Duration::ZERO).err()
+    let rule = QuarantineRule::usual(mode, expiry.as_duration(), max_expiry)?;
+    rule.quarantine(run, uptime).vote(Duration::ZERO).err()
 }
 
 /// Returns the finding for a withheld vote. `permit_info` is the command that permits INFO, if the

@@ -1,4 +1,4 @@
-//! Says how long a failover would pause new locks, and whether the expiry outlasts one.
+//! Says how long the quarantine after a failover would last, and whether the expiry outlasts a failover.
 //! `route::failover` estimates its duration.
 //!
 //! After a crash, a holder keeps its lock if it extends its lease on the new primary in time. It
@@ -70,9 +70,9 @@ fn is_advised(change: &str, findings: &[Finding]) -> bool {
     fixes.any(|fix| fix.contains(change))
 }
 
-/// Returns the pause after a failover, and what would shorten it. `cut_off` is how long a former primary
+/// Returns the quarantine after a failover, and what would shorten it. `cut_off` is how long a former primary
 /// may go on granting, if the server has the failover guard.
-pub(super) fn failover_pause(
+pub(super) fn failover_quarantine(
     route: &Route,
     cut_off: Option<Duration>,
     max_expiry: Expiry,
@@ -89,7 +89,7 @@ pub(super) fn failover_pause(
     let mut advice =
         "a lower --max-expiry and --expiry on every client would shorten that".to_owned();
     if cut_off > tuning.cut_off {
-        let shorter = in_words(pause(tuning.cut_off, max_expiry));
+        let shorter = in_words(quarantine_length(tuning.cut_off, max_expiry));
         advice += &if is_advised(&tuning.change, above) {
             format!(", and the server settings above would make it {shorter}")
         } else {
@@ -97,7 +97,7 @@ pub(super) fn failover_pause(
             format!("; or, to make it {shorter}, {change}")
         };
     }
-    Some((pause(cut_off, max_expiry), Some(advice)))
+    Some((quarantine_length(cut_off, max_expiry), Some(advice)))
 }
 
 /// Returns the longest cut-off time among a cluster's shards, given that of one shard and the longest
@@ -116,7 +116,7 @@ pub(super) fn longest_cut_off(
 }
 
 /// Includes the default allowance for drift.
-fn pause(cut_off: Duration, max_expiry: Duration) -> Duration {
+fn quarantine_length(cut_off: Duration, max_expiry: Duration) -> Duration {
     cut_off + max_expiry + max_expiry / 100
 }
 
@@ -201,7 +201,7 @@ pub(super) async fn slow_failover(
     route: &Route,
     node_timeout: Option<Duration>,
     (expiry, max_expiry): (Expiry, Expiry),
-    has_pause: bool,
+    has_quarantine: bool,
     tuning: &str,
 ) -> Option<Finding> {
     let (detector, down_after, cut_off) = route.failover_settings().await?;
@@ -210,7 +210,7 @@ pub(super) async fn slow_failover(
         down_after.max(node_timeout.unwrap_or_default()),
         longest_cut_off(route, cut_off, node_timeout),
         (expiry.as_duration(), max_expiry.as_duration()),
-        has_pause,
+        has_quarantine,
         tuning,
     )
 }
@@ -220,7 +220,7 @@ fn check_expiry(
     down_after: Duration,
     cut_off: Duration,
     (expiry, max_expiry): (Duration, Duration),
-    has_pause: bool,
+    has_quarantine: bool,
     tuning: &str,
 ) -> Option<Finding> {
     let least = detector.least_expiry(down_after, cut_off);
@@ -232,8 +232,8 @@ fn check_expiry(
         let mut text = format!("--expiry {expiry:?}");
         if expiry > max_expiry {
             text += &format!(" and --max-expiry {expiry:?}");
-            if has_pause {
-                let pause = in_words(pause(cut_off, expiry));
+            if has_quarantine {
+                let pause = in_words(quarantine_length(cut_off, expiry));
                 text += &format!(", which makes a failover pause new locks for {pause}");
             }
         }

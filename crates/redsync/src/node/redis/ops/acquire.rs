@@ -16,8 +16,8 @@ use self::scripted::{
 use self::set::acquire_by_set;
 use super::eval::preload;
 use super::hints::Hints;
-use super::paused::{held_back_for, look_instead};
 use super::permissions::{can_check_in_grant, check_permissions, needs_permission_check};
+use super::quarantine::{held_back_for, look_instead};
 use crate::node::redis::connection::capabilities::Probe;
 use crate::node::redis::connection::open::Preloaded;
 use crate::node::redis::dialect::faults::is_denied;
@@ -44,14 +44,15 @@ pub(crate) fn acquire<'a>(
     }
 
     let ledger = route.known_ledger(&claim.name);
-    let may_connect = ledger.is_none() && claim.pause_rule.is_some() && route.single().is_some();
+    let may_connect =
+        ledger.is_none() && claim.quarantine_rule.is_some() && route.single().is_some();
     if may_connect || held_back_for(route, claim).is_some() {
-        return Box::pin(acquire_unless_paused(route, hints, claim));
+        return Box::pin(acquire_unless_in_quarantine(route, hints, claim));
     }
     check_and_acquire(route, hints, claim, ledger)
 }
 
-async fn acquire_unless_paused(
+async fn acquire_unless_in_quarantine(
     route: &Route,
     hints: &Hints,
     claim: &Claim,

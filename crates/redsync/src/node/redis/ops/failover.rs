@@ -49,7 +49,7 @@ impl FailoverGuard<'_> {
                 self.check_rivals(claim, &extended, sent).await?;
                 Ok(extended)
             }
-            // Other libraries ignore the pause, so their client holds the lock.
+            // Other libraries ignore the quarantine, so their client holds the lock.
             Extended::HeldByAnother(other) if other.owner().is_none() => {
                 self.takeovers.lock().record_end(&claim.name, &claim.token);
                 Ok(Extended::HeldByAnother(other))
@@ -70,7 +70,7 @@ impl FailoverGuard<'_> {
         let is_carried = self.takeovers.lock().record_end(name, token) == Progress::Carried;
         match release_lease(self.route, hints, name, token, succession).await {
             Ok(Released::NotHeld) if is_carried => Ok(Released::Released),
-            // What is left of the lease expires before the pause ends.
+            // What is left of the lease expires before the quarantine ends.
             Err(fault) if is_carried && fault.code() == Some(NO_REPLICAS) => Ok(Released::Released),
             released => released,
         }
@@ -149,7 +149,7 @@ impl FailoverGuard<'_> {
     async fn handle_fault(&self, fault: NodeFault, claim: &Claim, sent: Instant) -> NodeFault {
         // With `?replicas=N`, a lease counts only if replicas have it.
         let is_refusal = fault.code() == Some(NO_REPLICAS) && !self.route.needs_replicas();
-        let rivals_for = if is_refusal && claim.trusts_pause {
+        let rivals_for = if is_refusal && claim.trusts_quarantine {
             self.carry_through_refusal(claim, sent).await
         } else {
             None

@@ -1,5 +1,5 @@
 //! Remembers the date of each primary that was promoted, so that no flush or eviction of the marker brings
-//! its pause back. The dates are lines of text, in this process or in a file of the command's user.
+//! its quarantine back. The dates are lines of text, in this process or in a file of the command's user.
 
 use std::fs;
 use std::path::PathBuf;
@@ -25,7 +25,7 @@ pub(super) fn set(primary: &str, date: u64) {
     let earlier = earlier.split_inclusive('\n').take(MAX_PRIMARIES - 1);
     *lines = format!("{primary} {date}\n{}", String::from_iter(earlier));
 
-    // A date that is lost costs one pause at most.
+    // A date that is lost costs one quarantine at most.
     if let Some(file) = FILE.get().and_then(|find| find()) {
         let draft = file.with_extension(format!("{:x}", random::number::<u64>()));
         if fs::write(&draft, &*lines)

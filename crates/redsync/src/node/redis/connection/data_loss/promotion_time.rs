@@ -19,7 +19,7 @@ use crate::node::redis::dialect::keys::MARKER;
 use crate::node::redis::dialect::{replies, scripts};
 use crate::node::redis::wire::Value;
 use crate::protocol::server::Promotion;
-use crate::protocol::{Instant, PauseRule};
+use crate::protocol::{Instant, QuarantineRule};
 
 /// Dates the server that has answered `info`, and `INFO stats` with `stats`.
 pub(super) async fn find_promotion(
@@ -45,9 +45,9 @@ pub(super) async fn find_promotion(
     let mut reading = Reading::take(open, info, known, prefix, account).await?;
     let mut age = reading.age();
 
-    // While a pause may still last, a replica's link may prove that the promotion is older.
-    let may_pause = age.is_none_or(|age| age <= PauseRule::LONGEST);
-    if may_pause
+    // While a quarantine may still last, a replica's link may prove that the promotion is older.
+    let may_be_in_quarantine = age.is_none_or(|age| age <= QuarantineRule::LONGEST);
+    if may_be_in_quarantine
         && info.replicas > 0
         && reading.may_list
         && let Some(link_age) = age_of_oldest_link(open, account).await?

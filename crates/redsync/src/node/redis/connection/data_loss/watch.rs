@@ -18,7 +18,7 @@ use crate::node::redis::connection::handshake::RawConnection;
 use crate::node::redis::dialect::info::ServerInfo;
 use crate::node::watch::{Presence, Watch, Watcher};
 use crate::protocol::server::{DataLoss, Findings, Roles, Run, ServerTracker};
-use crate::protocol::{Instant, PauseMode, PauseRule, ServerRun, Uptime};
+use crate::protocol::{Instant, QuarantineMode, QuarantineRule, ServerRun, Uptime};
 use crate::sync::Mutex;
 
 /// Watches the servers at one address. A handshake sends no request for it until a client [asks](Self::add).
@@ -32,7 +32,7 @@ struct State {
     /// The latest INFO. `None` if the server has refused it.
     info: Option<Arc<ServerInfo>>,
     /// The mode that needs the most evidence, among those of the clients.
-    mode: Option<PauseMode>,
+    mode: Option<QuarantineMode>,
     /// The prefix of a client with that mode.
     prefix: String,
     /// The first server that has granted locks, if that is local. Each client keeps a presence socket for it.
@@ -103,7 +103,7 @@ impl ServerWatch {
         state.open_presence_sockets();
 
         state.watchers.retain(|(it, _)| it.strong_count() > 0);
-        if watch.mode != PauseMode::Off {
+        if watch.mode != QuarantineMode::Off {
             state.watchers.extend(watch.watcher.clone());
         }
         needs_more
@@ -140,20 +140,21 @@ impl ServerWatch {
             && !peer.has_remote_address
         {
             // The check is slow, so it is left out if its result can start no quarantine.
-            let outlasts_quarantine = |start| now().saturating_since(start) > PauseRule::LONGEST;
+            let outlasts_quarantine =
+                |start| now().saturating_since(start) > QuarantineRule::LONGEST;
             let needs_check = match mode {
-                PauseMode::Off | PauseMode::Guard => false,
-                PauseMode::Default => !info.facts.started.is_some_and(outlasts_quarantine),
-                PauseMode::Unattended => true,
+                QuarantineMode::Off | QuarantineMode::Guard => false,
+                QuarantineMode::Default => !info.facts.started.is_some_and(outlasts_quarantine),
+                QuarantineMode::Unattended => true,
             };
             findings.is_local = true;
             findings.is_first = !needs_check || server.is_first();
             assumed_first = (!needs_check).then_some(server);
         }
-        if mode != PauseMode::Off && self.failover == Failover::Never {
+        if mode != QuarantineMode::Off && self.failover == Failover::Never {
             findings.promotion = find_promotion(open, (info, stats), &prefix, account).await?;
         }
-        if mode == PauseMode::Unattended && !findings.is_first {
+        if mode == QuarantineMode::Unattended && !findings.is_first {
             findings.has_kept_data = has_kept_data(open, account).await?;
         }
         Ok(Evidence {
@@ -213,7 +214,8 @@ impl ServerWatch {
     pub(crate) fn check_first(&self) {
         let server = {
             let state = self.state.lock();
-            let needs_check = state.mode == Some(PauseMode::Default) && state.tracker.is_first();
+            let needs_check =
+                state.mode == Some(QuarantineMode::Default) && state.tracker.is_first();
             match &state.assumed_first {
                 Some(server) if needs_check => server.clone(),
                 _ => return,
@@ -249,7 +251,7 @@ impl ServerWatch {
     pub(crate) fn describe(&self) -> Option<ServerRun> {
         let state = self.state.lock();
         match state.mode {
-            None | Some(PauseMode::Off) => None,
+            None | Some(QuarantineMode::Off) => None,
             Some(_) => state.tracker.describe(now),
         }
     }
@@ -257,15 +259,15 @@ impl ServerWatch {
     /// Returns what is left of the quarantine, unless the other nodes can grant a lock with this `rule`. A
     /// replica is exempt, because only a request shows its promotion.
     #[inline]
-    pub(crate) fn held_back_for(&self, rule: PauseRule) -> Option<Duration> {
-        let left = rule.pause(self.describe(), Uptime::Unbroken).left()?;
+    pub(crate) fn held_back_for(&self, rule: QuarantineRule) -> Option<Duration> {
+        let left = rule.quarantine(self.describe(), Uptime::Unbroken).left()?;
         let is_at_replica = self.state.lock().tracker.is_at_replica();
         (!is_at_replica && self.watchers().any(|(it, _)| it.lacks_quorum(rule))).then_some(left)
     }
 
     /// Returns true if any client applies a quarantine.
     pub(crate) fn has_quarantine(&self) -> bool {
-        self.state.lock().mode > Some(PauseMode::Off)
+        self.state.lock().mode > Some(QuarantineMode::Off)
     }
 
     pub(crate) fn notices(&self) -> u32 {

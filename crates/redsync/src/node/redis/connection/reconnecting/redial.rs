@@ -66,5 +66,5 @@ impl Shared {
 
 const REDIAL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How often a holder dials a replica. A promotion's pause is much longer.
+/// How often a holder dials a replica. A promotion's quarantine is much longer.
 const REPLICA_INTERVAL: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use crate::node::redis::dialect::replies;
 use crate::node::watch::Watch;
 use crate::node::{NodeFault, Uptime};
 use crate::protocol::server::Run;
-use crate::protocol::{PauseRule, ServerRun};
+use crate::protocol::{QuarantineRule, ServerRun};
 use crate::runtime::cold::Cold;
 
 impl ReconnectingConnection {
@@ -91,14 +91,14 @@ impl ReconnectingConnection {
         })
     }
 
-    /// Makes the handshakes of a plain server collect the evidence for a client's pause.
+    /// Makes the handshakes of a plain server collect the evidence for a client's quarantine.
     pub(crate) fn watch(&self, client: &Watch) {
         if !self.may_fail_over() && self.shared.dialler.watch.add(client) {
             self.disconnect();
         }
     }
 
-    /// Returns that evidence. `None` if no client pauses, or the server refuses INFO.
+    /// Returns that evidence. `None` if no client has a quarantine, or the server refuses INFO.
     #[inline]
     pub(crate) fn server_run(&self) -> Option<ServerRun> {
         self.shared.dialler.watch.describe()
@@ -109,9 +109,9 @@ impl ReconnectingConnection {
         self.shared.dialler.watch.notices()
     }
 
-    /// Returns what is left of the server's pause, if that keeps a lock with this `rule` from being granted.
+    /// Returns what is left of the server's quarantine, if that keeps a lock with this `rule` from being granted.
     #[inline]
-    pub(crate) fn held_back_for(&self, rule: PauseRule) -> Option<Duration> {
+    pub(crate) fn held_back_for(&self, rule: QuarantineRule) -> Option<Duration> {
         self.shared.dialler.watch.held_back_for(rule)
     }
 

@@ -24,7 +24,7 @@ impl FailoverGuard<'_> {
         let progress = self.takeovers.lock().progress(&claim.name, &claim.token);
         // The query would extend the lease on the predecessor, so it is sent only if its reply can
         // matter.
-        if !claim.trusts_pause || !progress.may_be_left_behind() {
+        if !claim.trusts_quarantine || !progress.may_be_left_behind() {
             return None;
         }
 
@@ -70,10 +70,10 @@ impl FailoverGuard<'_> {
     }
 
     /// Ends the lease of `other`, a waiter that reached the new primary before the holder. Its
-    /// grant does not count, but it would keep the lease for the whole pause. Returns false if the
+    /// grant does not count, but it would keep the lease for the whole quarantine. Returns false if the
     /// lease stays.
     ///
-    /// Other libraries ignore the pause and trust their grants, so their leases stay.
+    /// Other libraries ignore the quarantine and trust their grants, so their leases stay.
     async fn displace(&self, claim: &Claim, other: &Holder) -> bool {
         let Some(connection) = self
             .route
@@ -95,21 +95,21 @@ impl FailoverGuard<'_> {
             .capabilities
             .ledger
             .call(&scripts::DISPLACE, &keys, true);
-        let pause = u64::try_from(epoch.present().cut_off.as_micros()).unwrap_or_default();
+        let cut_off = u64::try_from(epoch.present().cut_off.as_micros()).unwrap_or_default();
         let reply = connection
             .wire
-            .send(&script.arg(other.token()).number(pause))
+            .send(&script.arg(other.token()).number(cut_off))
             .await;
         matches!(reply, Ok(Value::Int(1)))
     }
 
     /// Carries the lease through the time in which a new primary refuses writes. Returns for how
-    /// long rivals may grant the lock, or `None` if the pause does not protect this token.
+    /// long rivals may grant the lock, or `None` if the quarantine does not protect this token.
     ///
     /// SAFETY RULE (protocol §10): the server still has its predecessor's marker. Its own epoch,
-    /// and with it the pause, begins only when it can write a new one. So none of its grants counts
+    /// and with it the quarantine, begins only when it can write a new one. So none of its grants counts
     /// for `max_expiry`. The sentinels must name it, because a primary that is cut off also refuses
-    /// writes, and its successor's pause may be over.
+    /// writes, and its successor's quarantine may be over.
     pub(super) async fn carry_through_refusal(
         &self,
         claim: &Claim,
@@ -137,7 +137,7 @@ impl FailoverGuard<'_> {
         }
 
         sentinels.confirm().await.ok()?;
-        predecessor.observe_at(sentinels.recent_sight()?, FormerPrimary::record_pause);
+        predecessor.observe_at(sentinels.recent_sight()?, FormerPrimary::record_quarantine);
         if !predecessor
             .observed()
             .is_only_rival(Duration::ZERO, claim.expiry.as_duration())

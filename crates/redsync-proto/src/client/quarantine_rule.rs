@@ -1,15 +1,15 @@
 //! Decides for how long a server that may have forgotten its leases grants none (protocol §10).
 //!
-//! A pause lasts L + W. W is the longest lease. L is the time for which a former primary may go on
-//! granting: none after a start, [`RIVAL_TIME`](PauseRule::RIVAL_TIME) after a promotion, and what the
-//! node reports under the failover guard. Locks, inspections and `doctor` all ask a [`PauseRule`].
+//! A quarantine lasts L + W. W is the longest lease. L is the time for which a former primary may go on
+//! granting: none after a start, [`RIVAL_TIME`](QuarantineRule::RIVAL_TIME) after a promotion, and what the
+//! node reports under the failover guard. Locks, inspections and `doctor` all ask a [`QuarantineRule`].
 
 use core::cmp::Reverse;
 use core::net::SocketAddr;
 use core::time::Duration;
 
 use crate::words::Message;
-use crate::{Drift, DriftFactor, Expiry, InvalidOption, Quarantine, Uptime, Withheld};
+use crate::{Drift, DriftFactor, Expiry, InvalidOption, QuarantineLength, Uptime, Withheld};
 
 /// What a node knows of its server without a request. All times are lower bounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,9 +41,9 @@ pub struct ServerRun {
     pub silent_address: Option<(SocketAddr, Duration)>,
 }
 
-/// Which evidence makes a server pause. The modes are ordered by how much evidence a handshake must collect.
+/// Which evidence puts a server in quarantine. The modes are ordered by how much evidence a handshake must collect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum PauseMode {
+pub enum QuarantineMode {
     /// None does.
     Off,
     /// The restart guard: each grant needs the node's uptime, and no server is spared.
@@ -56,7 +56,7 @@ pub enum PauseMode {
     Unattended,
 }
 
-/// What chooses a client's [`PauseMode`], besides its setting.
+/// What chooses a client's [`QuarantineMode`], besides its setting.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setup {
     /// The number of nodes.
@@ -69,7 +69,7 @@ pub struct Setup {
     pub is_unattended: bool,
 }
 
-impl PauseMode {
+impl QuarantineMode {
     /// Returns the mode of a client. `setting` is its `restart_guard`. Without one, those of its `urls` count.
     ///
     /// # Errors
@@ -107,13 +107,13 @@ impl PauseMode {
         }
     }
 
-    /// Returns true if nobody has asked for the pause.
+    /// Returns true if nobody has asked for the quarantine.
     pub const fn is_default(self) -> bool {
         matches!(self, Self::Default | Self::Unattended)
     }
 }
 
-/// The times of a lock on which its pause depends.
+/// The times of a lock on which its quarantine depends.
 #[derive(Clone, Copy, Debug)]
 pub struct LockTimes {
     /// The expiry.
@@ -136,24 +136,24 @@ impl From<Expiry> for LockTimes {
 
 /// The rule for one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PauseRule {
-    mode: PauseMode,
-    longest_lease: Quarantine,
+pub struct QuarantineRule {
+    mode: QuarantineMode,
+    longest_lease: QuarantineLength,
     /// The option that makes that lease longer than usual.
-    prolonged_by: Option<PauseOption>,
+    prolonged_by: Option<QuarantineOption>,
 }
 
-/// An option that sets the length of a pause.
+/// An option that sets the length of a quarantine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each is named after its option")]
-pub enum PauseOption {
+pub enum QuarantineOption {
     Expiry,
     LockDelay,
     MaxExpiry,
     HoldAtLeast,
 }
 
-impl PauseRule {
+impl QuarantineRule {
     /// The default of `max_expiry`. Messages give the reason for any longer W.
     pub const USUAL_WAIT: Duration = Duration::from_secs(10);
 
@@ -163,7 +163,7 @@ impl PauseRule {
     /// The limit of W, where that has one.
     pub const LONGEST_WAIT: Duration = Duration::from_mins(1);
 
-    /// The longest pause with that limit.
+    /// The longest quarantine with that limit.
     pub const LONGEST: Duration = Self::RIVAL_TIME.saturating_add(Self::LONGEST_WAIT);
 
     /// Returns the rule for a lock with these times. `drift` gives the allowance for the longest lease.
@@ -172,7 +172,7 @@ impl PauseRule {
     /// the same options.
     #[inline]
     pub fn new(
-        mode: PauseMode,
+        mode: QuarantineMode,
         LockTimes {
             expiry,
             lease,
@@ -181,30 +181,34 @@ impl PauseRule {
         max_expiry: Option<Expiry>,
         drift: impl FnOnce(Expiry) -> Drift,
     ) -> Self {
-        let hold = hold.filter(|_| mode == PauseMode::Guard);
+        let hold = hold.filter(|_| mode == QuarantineMode::Guard);
         let longest = max_expiry.max(hold).map_or(lease, |it| it.max(lease));
 
-        // The option that a message names as the cause of a long pause.
-        let option = if max_expiry == Some(longest) && (longest > lease || mode == PauseMode::Guard)
-        {
-            PauseOption::MaxExpiry
-        } else if longest > lease {
-            PauseOption::HoldAtLeast
-        } else if expiry.as_millis() < lease.as_millis() / 2 {
-            // The delay makes up most of the lease.
-            PauseOption::LockDelay
-        } else {
-            PauseOption::Expiry
-        };
+        // The option that a message names as the cause of a long quarantine.
+        let option =
+            if max_expiry == Some(longest) && (longest > lease || mode == QuarantineMode::Guard) {
+                QuarantineOption::MaxExpiry
+            } else if longest > lease {
+                QuarantineOption::HoldAtLeast
+            } else if expiry.as_millis() < lease.as_millis() / 2 {
+                // The delay makes up most of the lease.
+                QuarantineOption::LockDelay
+            } else {
+                QuarantineOption::Expiry
+            };
         Self {
             mode,
             prolonged_by: (longest.as_duration() > Self::USUAL_WAIT).then_some(option),
-            longest_lease: Quarantine::of(longest, drift(longest)),
+            longest_lease: QuarantineLength::of(longest, drift(longest)),
         }
     }
 
     /// Returns the rule with the default drift factor. `None` if no lock can have this `lease`.
-    pub fn usual(mode: PauseMode, lease: Duration, max_expiry: Option<Expiry>) -> Option<Self> {
+    pub fn usual(
+        mode: QuarantineMode,
+        lease: Duration,
+        max_expiry: Option<Expiry>,
+    ) -> Option<Self> {
         let drift = |expiry| Drift::of(expiry, DriftFactor::default()).ok();
         let lease = Expiry::new(lease).ok()?;
         let drift = drift(max_expiry.map_or(lease, |most| most.max(lease)))?;
@@ -212,41 +216,41 @@ impl PauseRule {
     }
 
     /// Returns which evidence counts.
-    pub const fn mode(self) -> PauseMode {
+    pub const fn mode(self) -> QuarantineMode {
         self.mode
     }
 
-    /// Returns true if [`pause`](Self::pause) needs the uptime that the node reports after a grant.
+    /// Returns true if [`quarantine`](Self::quarantine) needs the uptime that the node reports after a grant.
     pub const fn is_guard(self) -> bool {
-        matches!(self.mode, PauseMode::Guard)
+        matches!(self.mode, QuarantineMode::Guard)
     }
 
-    /// Returns the pause of a node that knows this of its server's `run`, and has `reported` this uptime.
+    /// Returns the quarantine of a node that knows this of its server's `run`, and has `reported` this uptime.
     ///
-    /// SAFETY RULE (protocol §10): a pause under the restart guard never ends before the default pause would.
+    /// SAFETY RULE (protocol §10): a quarantine under the restart guard never ends before the default quarantine would.
     #[inline]
-    pub fn pause(self, run: Option<ServerRun>, reported: Uptime) -> Pause {
-        let shown = || run.map_or(Pause::None, |run| self.shown_by(run));
+    pub fn quarantine(self, run: Option<ServerRun>, reported: Uptime) -> Quarantine {
+        let shown = || run.map_or(Quarantine::None, |run| self.shown_by(run));
         match self.mode {
-            PauseMode::Off => Pause::None,
-            PauseMode::Guard => shown().max(self.longest_lease.pause(reported)),
-            PauseMode::Default | PauseMode::Unattended => shown(),
+            QuarantineMode::Off => Quarantine::None,
+            QuarantineMode::Guard => shown().max(self.longest_lease.quarantine(reported)),
+            QuarantineMode::Default | QuarantineMode::Unattended => shown(),
         }
     }
 
     /// Returns the option that makes W longer than usual, and W after the start of the server of `run`.
-    pub fn long_wait(self, run: ServerRun) -> Option<(PauseOption, Duration)> {
+    pub fn long_wait(self, run: ServerRun) -> Option<(QuarantineOption, Duration)> {
         let wait = match self.mode {
-            PauseMode::Off => return None,
-            PauseMode::Guard => self.longest_lease.as_duration(),
-            PauseMode::Default | PauseMode::Unattended => self.wait_after_start(run),
+            QuarantineMode::Off => return None,
+            QuarantineMode::Guard => self.longest_lease.as_duration(),
+            QuarantineMode::Default | QuarantineMode::Unattended => self.wait_after_start(run),
         };
         Some((self.prolonged_by?, wait))
     }
 
     fn wait_after_start(self, run: ServerRun) -> Duration {
         let began_empty = !run.has_kept_data && run.since_promotion.is_none();
-        if self.mode == PauseMode::Unattended && began_empty {
+        if self.mode == QuarantineMode::Unattended && began_empty {
             self.longest_lease.as_duration()
         } else {
             self.limited_wait()
@@ -260,20 +264,20 @@ impl PauseRule {
     /// SAFETY RULE (protocol §10): a young server may have lost leases, unless it is the first. A
     /// promoted one may also lack those that its former primary goes on granting. And a silent
     /// address may lead to another server, with leases of its own.
-    fn shown_by(self, run: ServerRun) -> Pause {
+    fn shown_by(self, run: ServerRun) -> Quarantine {
         let (after_start, wait) = (self.wait_after_start(run), self.limited_wait());
-        let pause = |age: Option<Duration>, length| {
-            age.map_or(Pause::None, |age| Pause::since(age, length))
+        let quarantine = |age: Option<Duration>, length| {
+            age.map_or(Quarantine::None, |age| Quarantine::since(age, length))
         };
-        pause(run.age.filter(|_| !run.is_first), after_start)
-            .max(pause(run.since_promotion, Self::RIVAL_TIME + wait))
-            .max(pause(run.silent_address.map(|(_, ago)| ago), wait))
+        quarantine(run.age.filter(|_| !run.is_first), after_start)
+            .max(quarantine(run.since_promotion, Self::RIVAL_TIME + wait))
+            .max(quarantine(run.silent_address.map(|(_, ago)| ago), wait))
     }
 }
 
-/// The period in which a server grants nothing. Of two pauses, the greater one ends later.
+/// The period in which a server grants nothing. Of two quarantines, the greater one ends later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pause {
+pub enum Quarantine {
     /// There was none.
     None,
     /// It ended so long ago.
@@ -284,8 +288,8 @@ pub enum Pause {
     Unknown,
 }
 
-impl Pause {
-    /// Returns the pause of this `length` that began `ago`.
+impl Quarantine {
+    /// Returns the quarantine of this `length` that began `ago`.
     pub fn since(ago: Duration, length: Duration) -> Self {
         match ago.checked_sub(length) {
             Some(over) => Self::Over(Reverse(over)),
@@ -305,7 +309,7 @@ impl Pause {
     ///
     /// # Errors
     ///
-    /// [`Withheld`] unless the pause was over by then.
+    /// [`Withheld`] unless the quarantine was over by then.
     #[inline]
     pub fn vote(self, ago: Duration) -> Result<(), Withheld> {
         let wait = match self {

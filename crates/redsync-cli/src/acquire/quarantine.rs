@@ -1,19 +1,19 @@
-//! Keeps the default pause of a single server from counting against `--try` and `--wait`. They limit
+//! Keeps the default quarantine of a single server from counting against `--try` and `--wait`. They limit
 //! the wait for a holder, and a scheduler's call should not fail because the server has just started.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use redsync::{Error, ErrorKind, NodeError, Wait};
-use redsync_proto::{PauseRule, Uptime};
+use redsync_proto::{QuarantineRule, Uptime};
 use tokio::time::sleep;
 
 use super::{INSPECT_INTERVAL, Waiting};
 
 impl Waiting<'_> {
-    /// Calls `locking` with the limit of the arguments. If a pause has used up some of that limit while the
+    /// Calls `locking` with the limit of the arguments. If a quarantine has used up some of that limit while the
     /// lock was free, calls it again with the time that it has lost.
-    pub(super) async fn outlast_pauses<T>(
+    pub(super) async fn outlast_quarantines<T>(
         &self,
         locking: impl AsyncFn(Wait) -> Result<T, Error>,
     ) -> Result<T, Error> {
@@ -23,7 +23,7 @@ impl Waiting<'_> {
             None => return locking(Wait::forever()).await,
         };
 
-        let mut first_pause = None;
+        let mut first_quarantine = None;
         loop {
             let (began, lost) = (Instant::now(), Cell::default());
             // A try uses `lock` too, because `try_lock` does not return the holder.
@@ -37,7 +37,7 @@ impl Waiting<'_> {
                     Ok(locked) => return Ok(locked),
                     Err(error) => error,
                 },
-                never = self.count_free_pause(&lost), if !limit.is_zero() => never,
+                never = self.count_free_quarantine(&lost), if !limit.is_zero() => never,
             };
 
             limit = limit.min(lost.get());
@@ -52,7 +52,9 @@ impl Waiting<'_> {
                 _ => return Err(error),
             };
             // A server that restarts again and again must not keep the call forever.
-            if first_pause.get_or_insert_with(Instant::now).elapsed() + left > PauseRule::LONGEST {
+            if first_quarantine.get_or_insert_with(Instant::now).elapsed() + left
+                > QuarantineRule::LONGEST
+            {
                 return Err(error);
             }
             let interval = INSPECT_INTERVAL.saturating_sub(began.elapsed());
@@ -60,15 +62,17 @@ impl Waiting<'_> {
         }
     }
 
-    /// Adds to `time` for how long only the pause keeps the lock from being granted.
-    async fn count_free_pause(&self, time: &Cell<Duration>) -> ! {
-        // The first request connects, and so finds the pause.
+    /// Adds to `time` for how long only the quarantine keeps the lock from being granted.
+    async fn count_free_quarantine(&self, time: &Cell<Duration>) -> ! {
+        // The first request connects, and so finds the quarantine.
         sleep(MARGIN).await;
-        let rule = self.pause_rule().filter(|rule| rule.mode().is_default());
+        let rule = self
+            .quarantine_rule()
+            .filter(|rule| rule.mode().is_default());
         loop {
             if let Some(rule) = rule
                 && let Some(left) = rule
-                    .pause(self.client.server_run(), Uptime::Unbroken)
+                    .quarantine(self.client.server_run(), Uptime::Unbroken)
                     .left()
                 && let (_, Ok(inspection)) = self.inspect().await
                 && inspection
@@ -82,5 +86,5 @@ impl Waiting<'_> {
     }
 }
 
-/// The next request must be sent after the pause's end.
+/// The next request must be sent after the quarantine's end.
 const MARGIN: Duration = Duration::from_millis(50);

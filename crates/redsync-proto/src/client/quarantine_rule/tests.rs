@@ -29,11 +29,11 @@ fn each_setting_setup_and_event_has_its_pause() {
 
     let events = [run(0, None), first(), run(900, Some(0)), run(900, None)];
     for (setting, expected) in table {
-        let pauses = [ONE, THREE, GO].map(|setup| {
-            let mode = PauseMode::of(setting, iter::empty(), setup).unwrap();
+        let quarantines = [ONE, THREE, GO].map(|setup| {
+            let mode = QuarantineMode::of(setting, iter::empty(), setup).unwrap();
             [None, Some(30)].map(|max_expiry| events.map(|run| left(mode, 8, max_expiry, run)))
         });
-        assert_eq!(pauses, expected, "{setting:?}");
+        assert_eq!(quarantines, expected, "{setting:?}");
     }
 }
 
@@ -44,11 +44,15 @@ fn only_the_guard_and_an_unattended_lease_wait_for_more_than_a_minute() {
         ..run(3, None)
     };
     let events = [run(3, None), kept, first(), run(100, Some(0))];
-    let pauses = [PauseMode::Default, PauseMode::Unattended, PauseMode::Guard]
-        .map(|mode| events.map(|run| left(mode, 600, None, run)));
+    let quarantines = [
+        QuarantineMode::Default,
+        QuarantineMode::Unattended,
+        QuarantineMode::Guard,
+    ]
+    .map(|mode| events.map(|run| left(mode, 600, None, run)));
 
     assert_eq!(
-        pauses,
+        quarantines,
         [[57, 57, 0, 72], [597, 57, 0, 72], [597, 597, 600, 500]]
     );
 }
@@ -57,7 +61,7 @@ fn only_the_guard_and_an_unattended_lease_wait_for_more_than_a_minute() {
 fn the_later_end_counts_and_a_hidden_age_does_not() {
     let events = [run(900, Some(15)), run(1, Some(15)), ServerRun::default()];
     assert_eq!(
-        events.map(|run| left(PauseMode::Default, 8, None, run)),
+        events.map(|run| left(QuarantineMode::Default, 8, None, run)),
         [5, 7, 0]
     );
 }
@@ -66,22 +70,22 @@ fn the_later_end_counts_and_a_hidden_age_does_not() {
 fn urls_count_unless_there_is_a_setting_and_must_agree() {
     let (on, off) = (Some(true), Some(false));
     for (setting, urls, mode) in [
-        (None, [off, off], Some(PauseMode::Off)),
-        (None, [None, on], Some(PauseMode::Guard)),
-        (None, [None, None], Some(PauseMode::Default)),
+        (None, [off, off], Some(QuarantineMode::Off)),
+        (None, [None, on], Some(QuarantineMode::Guard)),
+        (None, [None, None], Some(QuarantineMode::Default)),
         (None, [on, off], None),
         (None, [None, off], None),
-        (on, [off, off], Some(PauseMode::Guard)),
-        (off, [on, off], Some(PauseMode::Off)),
+        (on, [off, off], Some(QuarantineMode::Guard)),
+        (off, [on, off], Some(QuarantineMode::Off)),
     ] {
-        assert_eq!(PauseMode::of(setting, urls.into_iter(), GO).ok(), mode);
+        assert_eq!(QuarantineMode::of(setting, urls.into_iter(), GO).ok(), mode);
     }
 }
 
 #[test]
 fn a_long_wait_comes_with_the_option_that_causes_it() {
-    use PauseMode::{Default, Guard, Off, Unattended};
-    use PauseOption as By;
+    use QuarantineMode::{Default, Guard, Off, Unattended};
+    use QuarantineOption as By;
 
     let expiry_of = |seconds| Expiry::new(Duration::from_secs(seconds)).unwrap();
     let drift = |expiry| Drift::of(expiry, DriftFactor::new(0.0).unwrap()).unwrap();
@@ -99,7 +103,7 @@ fn a_long_wait_comes_with_the_option_that_causes_it() {
     ] {
         let [expiry, lease, hold, most] = times.map(expiry_of);
         let hold = Some(hold);
-        let rule = PauseRule::new(
+        let rule = QuarantineRule::new(
             mode,
             LockTimes {
                 expiry,
@@ -122,13 +126,13 @@ fn a_long_wait_comes_with_the_option_that_causes_it() {
 }
 
 /// Returns the whole seconds for which a lock with this `expiry` still waits.
-fn left(mode: PauseMode, expiry: u64, max_expiry: Option<u64>, run: ServerRun) -> u64 {
+fn left(mode: QuarantineMode, expiry: u64, max_expiry: Option<u64>, run: ServerRun) -> u64 {
     let expiry_of = |seconds| Expiry::new(Duration::from_secs(seconds)).unwrap();
     let drift = |expiry| Drift::of(expiry, DriftFactor::new(0.0).unwrap()).unwrap();
     let lease = expiry_of(expiry).into();
-    let rule = PauseRule::new(mode, lease, max_expiry.map(expiry_of), drift);
-    let pause = rule.pause(Some(run), run.age.map_or(Uptime::Unknown, Uptime::AtLeast));
-    let withheld = pause.vote(Duration::ZERO).err();
+    let rule = QuarantineRule::new(mode, lease, max_expiry.map(expiry_of), drift);
+    let quarantine = rule.quarantine(Some(run), run.age.map_or(Uptime::Unknown, Uptime::AtLeast));
+    let withheld = quarantine.vote(Duration::ZERO).err();
     withheld.map_or(0, |it| it.wait.unwrap().as_secs())
 }
 

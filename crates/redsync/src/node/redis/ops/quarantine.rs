@@ -1,4 +1,4 @@
-//! Keeps callers from writing a lock's key while its server pauses (protocol §10). Such a key would not count,
+//! Keeps callers from writing a lock's key while its server is in quarantine (protocol §10). Such a key would not count,
 //! but it would keep the real holder from putting its own back, and look like a holder to everyone else.
 //!
 //! The node decides this, because the request itself may be what reconnects and finds the restart.
@@ -15,12 +15,12 @@ use crate::node::redis::wire::Command;
 use crate::node::watch::{Obstacle, PUT_BACK_TIME};
 use crate::node::{Claim, Entered, Look, NodeFault, Place, Placed, Purpose, QueueEntry};
 use crate::protocol::timetable::CLOCK_MARGIN;
-use crate::protocol::{LockName, Pause, Token, Uptime};
+use crate::protocol::{LockName, Quarantine, Token, Uptime};
 
-/// Returns for how long the connected server's pause still holds `claim` back, if it does.
+/// Returns for how long the connected server's quarantine still holds `claim` back, if it does.
 #[inline]
 pub(super) fn held_back_for(route: &Route, claim: &Claim) -> Option<Duration> {
-    let rule = claim.pause_rule?;
+    let rule = claim.quarantine_rule?;
     let is_caller = matches!(
         claim.purpose,
         Purpose::Work | Purpose::Requeue | Purpose::EnterAfterFlush
@@ -28,7 +28,8 @@ pub(super) fn held_back_for(route: &Route, claim: &Claim) -> Option<Duration> {
     route.single().filter(|_| is_caller)?.held_back_for(rule)
 }
 
-/// Returns what is in the way of `claim` while so much of the pause is `left`. `None` if the token has the lease already.
+/// Returns what is in the way of `claim` while so much of the quarantine is `left`. `None` if the token
+/// has the lease already.
 pub(super) async fn look_instead(route: &Route, claim: &Claim, left: Duration) -> Option<Obstacle> {
     // A user that was set up for another library may lock, and yet not inspect.
     let look = inspect(route, &claim.name).await.unwrap_or_default();
@@ -44,17 +45,17 @@ fn obstacle(look: Look, claims: &[&Claim], left: Duration) -> Option<Obstacle> {
     let holder = look
         .holder
         .filter(|it| !(are_readers && it.token() == Token::READERS));
-    Some(holder.map_or(Obstacle::Pause(left), Obstacle::Holder))
+    Some(holder.map_or(Obstacle::Quarantine(left), Obstacle::Holder))
 }
 
-/// What a pause leaves of a request to enter the queue.
+/// What a quarantine leaves of a request to enter the queue.
 pub(super) enum Entry {
     Usual,
     /// The waiters join the queue, but the server grants no lease.
     WithoutGrant {
         /// When they ask again.
         again: Duration,
-        /// What is left of the pause.
+        /// What is left of the quarantine.
         left: Duration,
     },
     /// Nothing is written.
@@ -75,7 +76,7 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
     let shortest = claims.iter().map(|it| held_back_for(route, it)).min();
 
     if let Some(left) = shortest.flatten() {
-        // The server pauses.
+        // The server is in quarantine.
         let answer = Box::pin(answer_without_entry(route, &claims, left)).await;
         answer.map_or(Entry::without_grant_for(left), Entry::Answered)
     } else if claims
@@ -88,7 +89,7 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
             left: PUT_BACK_TIME,
         }
     } else if let Some((ago, head_start)) = just_ended(route, claims[0]) {
-        // The pause is over for this client, but perhaps not for the other waiters.
+        // The quarantine is over for this client, but perhaps not for the other waiters.
         let delay = Box::pin(wait_for_others(route, &claims, head_start)).await;
         delay
             .checked_sub(ago)
@@ -100,7 +101,7 @@ pub(super) async fn entry(route: &Route, places: &[Place]) -> Entry {
 
 /// Answers waiters from a look at the lock, unless it is time for them to join the queue.
 async fn answer_without_entry(route: &Route, claims: &[&Claim], left: Duration) -> Option<Entered> {
-    /// How long before the pause's end waiters join. Their estimates of that end differ by up to a second, and
+    /// How long before the quarantine's end waiters join. Their estimates of that end differ by up to a second, and
     /// all must be queued before the earliest.
     const JOINING: Duration = Duration::from_millis(1_400);
 
@@ -113,21 +114,21 @@ async fn answer_without_entry(route: &Route, claims: &[&Claim], left: Duration) 
     Some(entered)
 }
 
-/// If the pause has just ended for a queued waiter with a fence, returns how long ago, and the waiter's *head start*.
+/// If the quarantine has just ended for a queued waiter with a fence, returns how long ago, and the waiter's *head start*.
 ///
-/// Clients estimate the server's start, so the pause may end that much later for the others.
+/// Clients estimate the server's start, so the quarantine may end that much later for the others.
 fn just_ended(route: &Route, claim: &Claim) -> Option<(Duration, Duration)> {
     if claim.purpose != Purpose::Requeue || claim.fence.is_none() {
         return None;
     }
     let server = route.single()?;
-    let Pause::Over(Reverse(ago)) = claim
-        .pause_rule?
-        .pause(server.server_run(), Uptime::Unbroken)
+    let Quarantine::Over(Reverse(ago)) = claim
+        .quarantine_rule?
+        .quarantine(server.server_run(), Uptime::Unbroken)
     else {
         return None;
     };
-    // A client that has met the server in its first second knows an earlier start, so its pause ends sooner.
+    // A client that has met the server in its first second knows an earlier start, so its quarantine ends sooner.
     let agreed_start = server.known_info()?.agreed_start;
     let own_start = server.with_run(|run| run.facts.started)?;
     let starts = agreed_start.zip(own_start);
@@ -135,10 +136,10 @@ fn just_ended(route: &Route, claim: &Claim) -> Option<(Duration, Duration)> {
     (ago < head_start + ASK_AGAIN).then_some((ago, head_start))
 }
 
-/// Returns for how long after their pause these waiters ask for no grant, so that all keep their order.
+/// Returns for how long after their quarantine these waiters ask for no grant, so that all keep their order.
 ///
-/// A pushed grant has no valid fence if its waiter's last request was sent in the pause, and that waiter loses
-/// its turn. So the first one waits until the pause has ended for all. The others then renew their entries, and
+/// A pushed grant has no valid fence if its waiter's last request was sent in the quarantine, and that waiter loses
+/// its turn. So the first one waits until the quarantine has ended for all. The others then renew their entries, and
 /// leave it to the first to ask for the lease.
 async fn wait_for_others(route: &Route, claims: &[&Claim], head_start: Duration) -> Duration {
     let look = inspect(route, &claims[0].name).await.unwrap_or_default();
