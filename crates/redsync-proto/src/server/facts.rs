@@ -10,7 +10,7 @@ use crate::Instant;
 pub struct ServerFacts {
     /// Changes each time the server starts. Empty if it is hidden.
     pub run_id: String,
-    /// The id of the server's replication history. A promotion begins a new history, but so may a backup.
+    /// The id of the server's replication history. A promotion begins a new one, but so may `redis-cli --rdb`.
     pub replication_id: String,
     /// The id of the history before that. Zeros if there was none.
     pub former_replication_id: String,
@@ -18,7 +18,7 @@ pub struct ServerFacts {
     pub is_replica: bool,
     /// True for a member of a cluster.
     pub is_cluster: bool,
-    /// The latest time at which the server can have started.
+    /// The server has started at this time or earlier.
     pub started: Option<Instant>,
     /// `None` if the server hides its command statistics, or if the client has not asked for them.
     pub command_counts: Option<CommandCounts>,
@@ -98,7 +98,7 @@ pub struct CommandCounts {
     pub flushes: u64,
     /// The calls of `INFO`. They grow from one reading to the next, unless the counts are reset.
     pub info_calls: u64,
-    /// The statistics of `CONFIG RESETSTAT`, whose duration usually tells one reset from another.
+    /// The statistics of `CONFIG RESETSTAT`. They include its run time, which differs from one reset to the next.
     /// Redis 6 has only those of all `CONFIG` calls together.
     pub last_reset: Option<String>,
 }

@@ -13,7 +13,8 @@ use crate::{Instant, Uptime};
 pub struct Run {
     /// The latest reading of the server.
     pub facts: ServerFacts,
-    /// Grows whenever a reading shows another process than the reading before, or a promotion.
+    /// Grows whenever a reading shows another process than the reading before, or a promotion. So it also
+    /// grows if the address leads to a replica and back, although the primary's run goes on.
     pub number: u64,
     /// When the client first saw that this process had replaced another, or had been promoted. `None` if the
     /// run began with the start of the process.
@@ -66,14 +67,15 @@ impl History {
 
     /// Adds a reading, and returns the run that it belongs to.
     pub(super) fn record(&mut self, facts: ServerFacts, now: Instant) -> &Run {
-        let mut run = Run {
-            number: self.number_of(&facts),
-            facts,
-            took_over_at: None,
+        let number = self.number_of(&facts);
+        let run = match self.predecessor(&facts) {
+            Some(predecessor) => predecessor.followed_by(facts, number, now),
+            None => Run {
+                facts,
+                number,
+                took_over_at: None,
+            },
         };
-        if let Some(predecessor) = self.predecessor(&run.facts) {
-            predecessor.pass_on_to(&mut run, now);
-        }
 
         self.make_room_for(&run.facts);
         let last_alive = now;
@@ -124,30 +126,37 @@ impl Entry {
         self.run.facts.is_replica && self.run.facts.run_id == run_id
     }
 
-    /// Works out when the `next` run began, which the client has met `now`.
+    /// Returns the run of the server that the client has met `now`, after this one.
     ///
     /// SAFETY RULE (protocol §10): a server that has replaced another, or was promoted, lacks the leases
     /// that were granted before. However old its process is, it counts from now.
-    fn pass_on_to(&self, next: &mut Run, now: Instant) {
-        let (earlier, facts) = (&self.run.facts, &mut next.facts);
-
-        next.took_over_at = if is_promotion(earlier, facts) {
+    fn followed_by(&self, mut facts: ServerFacts, number: u64, now: Instant) -> Run {
+        let earlier = &self.run.facts;
+        let took_over_at = if is_promotion(earlier, &facts) {
             Some(now)
         } else if !facts.is_same_process(earlier) {
-            // A server that has restarted here began after it was last alive, and its uptime is enough. One that
-            // claims to be older is another server, or its clock was set ahead.
-            let has_restarted =
-                facts.started >= Some(self.last_alive) && !facts.has_former_history();
-            (!has_restarted).then_some(now)
+            (!self.has_restarted_as(&facts)).then_some(now)
         } else if facts.may_have_failed_over(earlier) {
             Some(now)
         } else {
+            // The run goes on. Both readings give an upper bound of its start, and the lower one is more exact.
             if !facts.run_id.is_empty() && earlier.started.is_some() {
-                // Both are upper bounds of the same start, so the earlier one is more exact.
                 facts.started = facts.started.min(earlier.started);
             }
             self.run.took_over_at
         };
+        Run {
+            facts,
+            number,
+            took_over_at,
+        }
+    }
+
+    /// Returns true if the `next` process has started after this one was last alive, so that its uptime can be
+    /// trusted. An older process is another server, or its clock was set ahead.
+    fn has_restarted_as(&self, next: &ServerFacts) -> bool {
+        let is_younger = next.started.is_some_and(|start| start >= self.last_alive);
+        is_younger && !next.has_former_history()
     }
 }
 

@@ -53,7 +53,7 @@ impl ServerTracker {
             return None;
         }
 
-        let has_missed_flush = self.count_flushes(&run.facts, findings.announces_flushes);
+        let has_missed_flush = self.update_flush_count(&run.facts, findings.announces_flushes);
         let found = Primary::new(run, findings);
         let (primary, loss) = match self.primary.take() {
             // The same primary as before.
@@ -160,7 +160,7 @@ impl ServerTracker {
         let (started, took_over_at) = (primary.run.facts.started, primary.run.took_over_at);
         let (serves_since, promoted_at) = match self.roles {
             Roles::Respected => (started.max(took_over_at), primary.promotion.time()),
-            // The takeover only stands in for a start that the server hides.
+            // It counts from its start, or from the takeover if it hides its start.
             Roles::Ignored => (started.or(took_over_at), None),
         };
 
@@ -174,6 +174,7 @@ impl ServerTracker {
             is_local: primary.is_local,
             is_first: primary.is_first,
             since_promotion: promoted_at.map(ago),
+            // After a promotion, the age may count from the takeover, so the start is given too.
             since_start: promoted_at.and(started).map(ago),
             has_kept_data: primary.has_kept_data,
             is_witnessed: primary.is_witnessed,
@@ -182,8 +183,8 @@ impl ServerTracker {
         })
     }
 
-    /// Takes over the server's count of flushes. Returns true if it has one that the client was not told of.
-    fn count_flushes(&mut self, facts: &ServerFacts, announces_flushes: bool) -> bool {
+    /// Stores the server's count of flushes. Returns true if it includes a flush that the client was not told of.
+    fn update_flush_count(&mut self, facts: &ServerFacts, announces_flushes: bool) -> bool {
         let known = self.known_flushes.take();
         if announces_flushes {
             self.known_flushes = facts.command_counts.as_ref().map(|it| it.flushes);
@@ -228,8 +229,8 @@ pub enum Promotion {
     /// Nothing suggests that it was ever a replica.
     #[default]
     Never,
-    /// It may have been one, but the client can find no time. Any quarantine would begin again with each process
-    /// that connects, so there is none unless the client sees the takeover itself.
+    /// It may have been one, but the client can find no time. Any quarantine would begin again for each new
+    /// client, so there is none unless the client sees the takeover itself.
     TimeUnknown,
     /// At this time or earlier.
     By(Instant),
@@ -263,7 +264,7 @@ impl DataLoss {
         matches!(self, Self::Flush)
     }
 
-    /// Returns the word by which events name this cause.
+    /// Returns the word for this cause in events. Programs match these words.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Fallback => "detour",
@@ -308,10 +309,12 @@ impl Primary {
             (Promotion::By(one), Promotion::By(other)) => Promotion::By(one.min(other)),
             (first, _) => first,
         };
+        let has_run_id = !later.run.facts.run_id.is_empty();
         let silence = match later.silence {
+            None => None,
             // The run id proves that the client is still with its server, so this silence is no new risk.
-            Some(_) if !later.run.facts.run_id.is_empty() => self.silence,
-            silence => silence,
+            Some(_) if has_run_id => self.silence,
+            Some(silence) => Some(silence),
         };
         Self {
             run: later.run,

@@ -37,7 +37,7 @@ impl RefUnwindSafe for Watch {}
 pub(crate) trait Watcher: Send + Sync {
     /// Records that `node` may have lost its leases. It is called within a runtime, before any reply of
     /// that server is passed on, and calls no node.
-    fn forgot(self: Arc<Self>, node: usize, cause: DataLoss);
+    fn on_data_loss(self: Arc<Self>, node: usize, cause: DataLoss);
 
     /// Returns true if a guard would put a lease back on `node`.
     fn has_lease_on(&self, node: usize) -> bool;

@@ -117,7 +117,7 @@ impl Notices {
 }
 
 impl Watcher for Engine {
-    fn forgot(self: Arc<Self>, node: usize, cause: DataLoss) {
+    fn on_data_loss(self: Arc<Self>, node: usize, cause: DataLoss) {
         let holds_waiters_back = self.notices.add(node, cause, self.clock.now());
         // Flushes in a loop would otherwise start so many sweeps that no renewal gets its turn.
         let sweep = Arc::clone(&self.notices.pending_sweep).try_lock_owned();

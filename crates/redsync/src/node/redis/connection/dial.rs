@@ -292,7 +292,7 @@ impl Dialler {
                 let greeted = self
                     .choose_address(&endpoint, addresses, better_than)
                     .await?;
-                may_track &= greeted.may_track && self.watch.is_for_holders();
+                may_track &= greeted.may_track && self.watch.has_watchers();
                 let mut dialled = self.open(greeted, endpoint, sentinels, better_than).await?;
                 if !may_track {
                     return Ok(dialled);

@@ -1,7 +1,10 @@
 //! Connects a server's [`ServerTracker`] with the handshakes that feed it, and the clients that rely on it.
 //!
-//! The tracker has the rules. This file asks each new connection for the findings that the clients' modes need,
-//! opens their presence sockets, and tells them of each loss.
+//! The tracker has the rules. This file asks each new connection for the findings that the clients need, and tells
+//! the clients of each loss.
+//!
+//! A server on this machine needs no quarantine if it is the *first* at its address: no living client has used
+//! another one there. To show which server it has used, each client keeps a *presence socket* open.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -21,7 +24,7 @@ use crate::protocol::server::{DataLoss, Findings, Roles, Run, ServerTracker};
 use crate::protocol::{Instant, QuarantineMode, QuarantineRule, ServerRun, Uptime};
 use crate::sync::Mutex;
 
-/// Watches the servers at one address. A handshake sends no request for it until a client [asks](Self::add).
+/// Watches the servers at one address. Handshakes gather no findings until a client is [added](Self::add).
 pub(crate) struct ServerWatch {
     failover: Failover,
     state: Mutex<State>,
@@ -35,12 +38,12 @@ struct State {
     mode: Option<QuarantineMode>,
     /// The prefix of a client with that mode.
     prefix: String,
-    /// The first server that has granted locks, if that is local. Each client keeps a presence socket for it.
-    first_met: Option<LocalServer>,
+    /// The server that the clients' presence sockets name: the earliest local one that could grant locks.
+    used_server: Option<LocalServer>,
     /// The clients that have no such socket yet.
     without_socket: Vec<Weak<Presence>>,
     /// The tracker's primary, if it counts as the first at its address although nobody has checked that.
-    assumed_first: Option<LocalServer>,
+    unchecked_first: Option<LocalServer>,
     /// The clients that restore leases, each with its index for this node.
     watchers: Vec<(Weak<dyn Watcher>, usize)>,
     /// The number of losses that have been reported to the clients.
@@ -62,7 +65,7 @@ pub(crate) struct Peer<'a> {
 pub(crate) struct Evidence {
     pub(crate) findings: Findings,
     /// The server, if the findings call it the first at its address without a check.
-    assumed_first: Option<LocalServer>,
+    unchecked_first: Option<LocalServer>,
 }
 
 impl ServerWatch {
@@ -76,9 +79,9 @@ impl ServerWatch {
             info: None,
             mode: None,
             prefix: String::new(),
-            first_met: None,
+            used_server: None,
             without_socket: Vec::new(),
-            assumed_first: None,
+            unchecked_first: None,
             watchers: Vec::new(),
             notices: 0,
         };
@@ -121,19 +124,22 @@ impl ServerWatch {
     ) -> Result<Evidence, NodeFault> {
         let (mode, prefix, local) = {
             let mut state = self.state.lock();
-            let (Some(mode), true) = (state.mode, state.tracker.may_grant(&info.facts)) else {
+            let Some(mode) = state.mode else {
                 return Ok(Evidence::default());
             };
+            if !state.tracker.may_grant(&info.facts) {
+                return Ok(Evidence::default());
+            }
             let local = LocalServer::at(peer.endpoint, peer.address, info.run_id());
-            if state.first_met.is_none() {
-                state.first_met.clone_from(&local);
+            if state.used_server.is_none() {
+                state.used_server.clone_from(&local);
             }
             state.open_presence_sockets();
             (mode, state.prefix.clone(), local)
         };
 
         let mut findings = Findings::default();
-        let mut assumed_first = None;
+        let mut unchecked_first = None;
         // SAFETY RULE (protocol §10): other machines may hold leases by the name's remote address. The
         // presence socket is open all the same, for the clients that use loopback.
         if let Some(server) = local
@@ -149,7 +155,7 @@ impl ServerWatch {
             };
             findings.is_local = true;
             findings.is_first = !needs_check || server.is_first();
-            assumed_first = (!needs_check).then_some(server);
+            unchecked_first = (!needs_check).then_some(server);
         }
         if mode != QuarantineMode::Off && self.failover == Failover::Never {
             findings.promotion = find_promotion(open, (info, stats), &prefix, account).await?;
@@ -159,7 +165,7 @@ impl ServerWatch {
         }
         Ok(Evidence {
             findings,
-            assumed_first,
+            unchecked_first,
         })
     }
 
@@ -175,7 +181,7 @@ impl ServerWatch {
 
         // A primary that is the first already keeps its findings.
         if !state.tracker.is_first() {
-            state.assumed_first = evidence.assumed_first;
+            state.unchecked_first = evidence.unchecked_first;
         }
         let facts = info.facts.clone();
         let loss = state
@@ -210,13 +216,13 @@ impl ServerWatch {
     }
 
     /// Checks that the server is the first at its address, if the handshake assumed so because the server was
-    /// older than any quarantine. A [job](crate::Once) needs to know, because a lost run record matters for longer.
+    /// older than any quarantine. A [job](crate::Once) needs to know, because its records last longer than that.
     pub(crate) fn check_first(&self) {
         let server = {
             let state = self.state.lock();
             let needs_check =
                 state.mode == Some(QuarantineMode::Default) && state.tracker.is_first();
-            match &state.assumed_first {
+            match &state.unchecked_first {
                 Some(server) if needs_check => server.clone(),
                 _ => return,
             }
@@ -225,7 +231,7 @@ impl ServerWatch {
         // Without the lock, because this is slow. The client may reach another server meanwhile.
         let is_first = server.is_first();
         let mut state = self.state.lock();
-        if state.assumed_first.take_if(|it| *it == server).is_some() && !is_first {
+        if state.unchecked_first.take_if(|it| *it == server).is_some() && !is_first {
             state.tracker.record_not_first();
         }
     }
@@ -256,8 +262,8 @@ impl ServerWatch {
         }
     }
 
-    /// Returns what is left of the quarantine, unless the other nodes can grant a lock with this `rule`. A
-    /// replica is exempt, because only a request shows its promotion.
+    /// Returns what is left of the quarantine if a client has no quorum without this node, for a lock with this
+    /// `rule`. At a replica, it returns `None`: callers must go on asking, because only a request shows a promotion.
     #[inline]
     pub(crate) fn held_back_for(&self, rule: QuarantineRule) -> Option<Duration> {
         let left = rule.quarantine(self.describe(), Uptime::Unbroken).left()?;
@@ -274,12 +280,12 @@ impl ServerWatch {
         self.state.lock().notices
     }
 
-    /// Returns true if any client would restore a lease.
-    pub(crate) fn is_for_holders(&self) -> bool {
+    /// Returns true if any client restores its leases after a loss.
+    pub(crate) fn has_watchers(&self) -> bool {
         !self.state.lock().watchers.is_empty()
     }
 
-    /// Returns true if one has such a lease now.
+    /// Returns true if a client holds a lease here that it would restore.
     pub(crate) fn has_holder(&self) -> bool {
         self.watchers()
             .any(|(watcher, node)| watcher.has_lease_on(node))
@@ -291,7 +297,7 @@ impl ServerWatch {
         drop(state);
 
         for (watcher, node) in self.watchers() {
-            watcher.forgot(node, loss);
+            watcher.on_data_loss(node, loss);
         }
     }
 
@@ -306,7 +312,7 @@ impl ServerWatch {
 
 impl State {
     fn open_presence_sockets(&mut self) {
-        let Some(server) = &self.first_met else {
+        let Some(server) = &self.used_server else {
             return;
         };
         for client in self.without_socket.drain(..).filter_map(|it| it.upgrade()) {
