@@ -2,7 +2,7 @@
 
 use std::{env, io, process};
 
-use crate::support::{DEADLINE, connect_urls, soon};
+use crate::support::{DEADLINE, client_for, connect_urls, soon};
 use futures_util::future::join_all;
 use redsync::Guard;
 use redsync_testkit::{ChildTest, Proxy, RedisServer, child_test, secs, wait_until};
@@ -113,7 +113,7 @@ impl Balancer {
     async fn lock_past_a_stall(&self, others: &[RedisServer]) -> Guard {
         let mut urls = vec![self.address.url()];
         urls.extend(others.iter().map(RedisServer::url));
-        let redsync = connect_urls(urls).await.unwrap();
+        let redsync = client_for(urls);
         let mutex = redsync.mutex("name").expiry(secs(3_600));
         let mutex = mutex.timeout_factor(0.000_5).fail_fast(false);
         // All nodes are connected after this.

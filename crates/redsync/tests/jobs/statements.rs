@@ -182,12 +182,11 @@ impl History {
         sleep(WORK / 2).await;
         let has_started = self.starts() > before;
         let is_certain = time > self.facts.hidden_until && !self.is_in_doubt();
+        let has_caller = is_called || !self.loops.is_empty();
         match next {
             Some(next) if time < next && has_started => self.breaks("a time ran before the next"),
-            Some(next) if time == next && !has_started && is_certain => {
-                if is_called || !self.loops.is_empty() {
-                    self.breaks("the next time did not run");
-                }
+            Some(next) if time == next && !has_started && is_certain && has_caller => {
+                self.breaks("the next time did not run");
             }
             _ => {}
         }

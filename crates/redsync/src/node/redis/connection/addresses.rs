@@ -83,7 +83,7 @@ pub(super) async fn first_to_answer<T>(
 pub(super) struct Detour {
     pub(super) passed: Vec<SocketAddr>,
     /// The first of them whose server may be alive, with leases, and when the dial had found another.
-    /// From then on, the client pauses as after a restart.
+    /// From then on, that one is in quarantine, as after a restart.
     pub(super) silent: Option<(SocketAddr, TimerInstant)>,
 }
 
