@@ -303,30 +303,33 @@ fn only_a_holder_dials_again_and_only_until_its_lock_ends() {
     });
 }
 
+/// Returns connected clients with their numbers. The last one connects first, so that a slow machine cannot end
+/// its quarantine sooner than the others'.
+async fn three_clients(network: &Network, server: &RedisServer) -> Vec<(u64, Redsync)> {
+    let mut clients = Vec::new();
+    for number in [2, 1, 0] {
+        let builder = network.builder().urls(Network::remote_url(server));
+        let redsync = builder.build().unwrap();
+        redsync.inspect("name").await.unwrap();
+        clients.push((number, redsync));
+    }
+    clients
+}
+
 #[test]
 fn waiters_write_no_key_during_the_pause_and_keep_their_order() {
     let server = RedisServer::start();
     simulate(async |network| {
+        let clients = three_clients(network, &server).await;
         let order = std::sync::Mutex::new(Vec::new());
-        let call = async |number: u64| {
-            sleep(secs(number)).await;
+        let call = async |(number, redsync): (u64, Redsync)| {
+            sleep(secs(10 * number)).await;
             assert!(server.keys().is_empty());
-            let redsync = network
-                .builder()
-                .urls(Network::remote_url(&server))
-                .build()
-                .unwrap();
-            // Real time stands still for the server, so each caller would find the whole pause.
-            let _guard = redsync
-                .mutex("name")
-                .expiry(secs(50 - number))
-                .lock()
-                .await
-                .unwrap();
+            let _guard = redsync.mutex("name").expiry(secs(50)).lock().await.unwrap();
             order.lock().unwrap().push(number);
         };
 
-        join_all([0, 1, 2].map(call)).await;
+        join_all(clients.into_iter().map(call)).await;
 
         assert_eq!(order.into_inner().unwrap(), [0, 1, 2]);
     });
@@ -336,14 +339,7 @@ fn waiters_write_no_key_during_the_pause_and_keep_their_order() {
 fn waiters_with_fences_keep_their_order_although_a_later_one_ends_its_pause_sooner() {
     let server = RedisServer::start();
     simulate(async |network| {
-        // The last one connects first, so that a slow machine cannot end its pause sooner still.
-        let mut clients = Vec::new();
-        for number in [2, 1, 0] {
-            let builder = network.builder().urls(Network::remote_url(&server));
-            let redsync = builder.build().unwrap();
-            redsync.inspect("name").await.unwrap();
-            clients.push((number, redsync));
-        }
+        let clients = three_clients(network, &server).await;
         let order = std::sync::Mutex::new(Vec::new());
         let call = async |(number, redsync): (u64, Redsync)| {
             // Far apart, because tickets follow the server's clock, which goes on if the machine stalls.
