@@ -469,6 +469,24 @@ async fn a_distant_replica_confirms_the_record_on_a_server_without_offsets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_list_of_replicas_is_read_during_a_long_round_of_wait() {
+    let (primary, replica) = with_replica(RedisServer::start());
+    let front = without_offsets(&primary);
+    let [job, _] = payments(&client_for([front.url()]));
+    replica.pause();
+    let _turn = tokio::spawn(job.wait(secs(3_600)).begin());
+    wait_until("it waits", DEADLINE, || front.command_count("WAIT") > 0);
+    let counts = || ["INFO", "WAIT"].map(|command| front.command_count(command));
+    let [infos, waits] = counts();
+
+    // Between the rounds alone, there would be one reading for each.
+    wait_until("it reads more often than it waits", DEADLINE, || {
+        let [later_infos, later_waits] = counts();
+        later_infos - infos > later_waits - waits + 4
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_long_wait_without_offsets_notices_a_replica_that_is_dropped() {
     let (primary, replica) = with_replica(RedisServer::start());
     let front = without_offsets(&primary);

@@ -72,7 +72,13 @@ pub(crate) async fn await_replicas(
             sleep(WAIT_TIMEOUT).await;
         } else {
             let time_left = terms.limit.saturating_sub(began.elapsed());
-            match wait(primary, &key, &tally, time_left).await {
+            let round = tally.next_round(time_left);
+            let waited = tokio::select! {
+                biased;
+                waited = wait(primary, &key, round) => waited,
+                left = until_complete(primary, &mut tally, began), if round.is_long() => return left,
+            };
+            match waited {
                 Ok(count) if count >= tally.needed_by_wait() => return Ok(()),
                 Ok(_) => {}
                 Err(fault) if tally.has_offsets() => wait_fault = Some(fault),
@@ -122,26 +128,43 @@ async fn read(
     Ok(Replication::parse(&text(Ok(reply))?))
 }
 
-/// Calls `WAIT` for one round, and returns its count.
-async fn wait(
+/// Updates the `tally` during a long round of `WAIT`, because only `INFO` shows that the server has dropped
+/// a replica. Returns once no replica is missing.
+async fn until_complete(
     primary: &ReconnectingConnection,
-    key: &str,
-    tally: &Tally,
-    time_left: Duration,
-) -> Result<u32, NodeFault> {
-    let (round, limit) = if tally.has_offsets() {
-        (WAIT_TIMEOUT, REPLICATION_TIME)
-    } else {
-        // Each round waits for a new write, so it must outlast the replicas' delay. It may have to follow
-        // the round of another job.
-        let round = time_left.clamp(WAIT_TIMEOUT, LONGEST_ROUND);
-        (round, REPLICATION_TIME + LONGEST_ROUND + round)
-    };
+    tally: &mut Tally,
+    began: Instant,
+) -> Result<(), NodeFault> {
+    while !tally.is_complete() {
+        sleep(WAIT_TIMEOUT).await;
+        let asked = began.elapsed();
+        tally.update(&read(primary, None).await?, asked, began.elapsed())?;
+    }
+    Ok(())
+}
 
-    let needed = tally.needed_by_wait();
-    let waiting = primary.replicas().wait(primary, key, false, needed, round);
-    let count = timeout(limit, waiting).await;
+/// Calls `WAIT`, and returns its count.
+async fn wait(primary: &ReconnectingConnection, key: &str, round: Round) -> Result<u32, NodeFault> {
+    let replicas = primary.replicas();
+    let waiting = replicas.wait(primary, key, false, round.needed, round.length);
+    let count = timeout(round.timeout, waiting).await;
     count.map_err(|_| NodeFault::disconnected("it does not answer WAIT"))?
+}
+
+/// One call of `WAIT`.
+#[derive(Clone, Copy)]
+struct Round {
+    needed: u32,
+    /// How long the server waits.
+    length: Duration,
+    /// How long the client waits.
+    timeout: Duration,
+}
+
+impl Round {
+    fn is_long(self) -> bool {
+        self.length > WAIT_TIMEOUT
+    }
 }
 
 /// Counts the replicas that have reached the offset of the first reading. A later offset would run away
@@ -238,6 +261,22 @@ impl Tally {
         self.first.offset.is_some()
     }
 
+    fn next_round(&self, time_left: Duration) -> Round {
+        let (length, timeout) = if self.has_offsets() {
+            (WAIT_TIMEOUT, REPLICATION_TIME)
+        } else {
+            // Each round waits for a new write, so it must outlast the replicas' delay. It may have to follow
+            // the round of another job.
+            let length = time_left.clamp(WAIT_TIMEOUT, LONGEST_ROUND);
+            (length, REPLICATION_TIME + LONGEST_ROUND + length)
+        };
+        Round {
+            needed: self.needed_by_wait(),
+            length,
+            timeout,
+        }
+    }
+
     /// Returns the count of `WAIT` that leaves out no replica.
     fn needed_by_wait(&self) -> u32 {
         let replicas = self.listed.max(self.confirmed + self.missing);
@@ -259,7 +298,7 @@ impl Tally {
     }
 }
 
-/// Only the `INFO` between two rounds shows that the server has dropped a replica.
+/// A round cannot be cancelled, and the client's other jobs share its connection.
 const LONGEST_ROUND: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
