@@ -243,6 +243,42 @@ fn a_new_client_that_would_pause_waits_for_a_first_address_that_answers_within_2
 }
 
 #[test]
+fn a_first_address_that_closes_after_a_silence_counts_as_silent() {
+    let servers = servers(2);
+    simulate(async |network| {
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        network.set(&servers[0], Condition::Frozen);
+        let locks = network.builder().urls("redis://localhost").build().unwrap();
+        let closing = async {
+            sleep(ms(900)).await;
+            network.set(&servers[0], Condition::Closing);
+        };
+
+        let (tried, ()) = tokio::join!(locks.mutex("name").try_lock(), closing);
+
+        assert_contains(&tried.unwrap_err(), &["does not answer"]);
+    });
+}
+
+#[test]
+fn the_wait_for_a_first_address_leaves_a_distant_second_one_its_time() {
+    let servers = servers(2);
+    // A former replica needs further requests.
+    servers[1].command(&["REPLICAOF", "127.0.0.1", &servers[0].port().to_string()]);
+    servers[1].command(&["REPLICAOF", "NO", "ONE"]);
+    simulate(async |network| {
+        network.set_localhost(&[&servers[0], &servers[1]]);
+        network.set(&servers[0], Condition::Frozen);
+        network.set(&servers[1], Condition::RoundTrip(ms(550)));
+        let locks = network.builder().urls("redis://localhost").build().unwrap();
+
+        let inspected = locks.inspect("name").await.unwrap();
+
+        assert!(inspected.nodes()[0].silent_address().is_some());
+    });
+}
+
+#[test]
 fn a_client_that_would_not_pause_leaves_a_silent_address_after_half_a_second() {
     let server = RedisServer::start();
     let zone = Proxy::before(&server);
@@ -449,6 +485,24 @@ fn a_client_does_not_go_on_after_either_side_has_refused_a_certificate() {
             assert_contains(&tried.unwrap_err(), &[cause]);
         });
     }
+}
+
+#[test]
+fn a_holder_goes_on_to_its_server_past_an_address_that_refuses_its_certificate() {
+    let [first, second] = [(); 2].map(|()| RedisServer::builder().tls().start());
+    simulate(async |network| {
+        network.set_localhost(&[&second]);
+        network.end_tls(&first, tls_config(&first));
+        network.end_tls(&second, tls_config(&second));
+        let mutex = network.client(&second.tls_url()).mutex("name");
+        let guard = mutex.lock().await.unwrap();
+
+        network.set_localhost(&[&first, &second]);
+        network.set_open(&second, Condition::Closing);
+        sleep(secs(60)).await;
+
+        guard.unlock().await.unwrap();
+    });
 }
 
 #[test]

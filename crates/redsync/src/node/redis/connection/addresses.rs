@@ -6,7 +6,7 @@
 //! | an address | the dial | afterwards |
 //! | --- | --- | --- |
 //! | is a primary, even one that refuses the handshake | ends there | |
-//! | refuses the client's certificate, or shows one that the client refuses | ends there | |
+//! | refuses the client's certificate, or shows one that the client refuses | ends there, if the client is new | |
 //! | refuses the connection, or is a replica | skips it | |
 //! | closes without a reply | skips it | The client returns to it, if it has used it or spoken TLS with it. |
 //! | accepts, and stays silent | skips it after a while | A quarantine follows. The client returns to it. |
@@ -20,7 +20,7 @@ use std::net::SocketAddr;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::dial::{DIAL_AGAIN, Dialled, Dialler, Greeted};
 use super::handshake::HandshakeMode;
@@ -28,6 +28,7 @@ use super::stream::FirstBytes;
 use crate::clock::node::TimerInstant;
 use crate::node::NodeFault;
 use crate::node::redis::config::endpoint::Endpoint;
+use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::dialect::faults::is_certificate_refused;
 use crate::node::redis::dialect::info::ServerInfo;
 use crate::runtime::cold::Cold;
@@ -114,8 +115,7 @@ impl Dialler {
         better_than: Option<HandshakeMode>,
     ) -> Result<Greeted, NodeFault> {
         // A new client would get no lock at another address until its quarantine has ended.
-        let is_new = self.used_primary.lock().is_none();
-        let grace = if is_new && self.watch.has_quarantine() {
+        let grace = if self.is_new() && self.watch.has_quarantine() {
             GRACE_BEFORE_QUARANTINE
         } else {
             Duration::ZERO
@@ -127,7 +127,7 @@ impl Dialler {
     }
 
     /// Greets the first address that accepts a connection, and searches the others if that one is of no use.
-    /// If it is silent, it may still answer during the `grace`. The others get none, so that the dial ends in time.
+    /// Even if it is silent, it may answer until the `grace` has ended. The others get none.
     #[inline(never)]
     fn search<'a>(
         &'a self,
@@ -137,11 +137,18 @@ impl Dialler {
         grace: Duration,
     ) -> Cold<'a, Outcome> {
         Box::pin(async move {
+            let end_of_grace = Instant::now() + grace;
+            let mut greeting = self.greet(endpoint, &addresses, better_than);
             let first = tokio::select! {
                 biased;
-                first = self.greet(endpoint, &addresses, better_than) => first,
-                Some(next) = self.pass_silence(endpoint, &addresses, better_than, grace) => {
-                    return Outcome::Final(Ok(next));
+                first = &mut greeting => first,
+                Some(next) = self.pass_silence(endpoint, &addresses, better_than) => {
+                    // Like a lookup, this does not count against the dial's timeout: `next` may be far away.
+                    match Lookups::wait_for(timeout_at(end_of_grace, greeting)).await {
+                        Ok(first) if self.has_answered(&addresses) => first,
+                        // An address that closes after a silence may have leases too.
+                        _ => return Outcome::Final(Ok(next)),
+                    }
                 }
             };
             if !self.is_useless(&first, &addresses) {
@@ -154,7 +161,7 @@ impl Dialler {
             let searching = self.search(endpoint, others, better_than, Duration::ZERO);
             match self.lookups.timeout(OTHERS_TIMEOUT, searching).await {
                 Some(Outcome::Final(Ok(next))) => match addresses.accepted() {
-                    Some(closing) if !addresses.has_answered() => Outcome::Final(
+                    Some(closing) if !self.has_answered(&addresses) => Outcome::Final(
                         self.pass_closing(closing, &addresses, next)
                             .map_or(first, Ok),
                     ),
@@ -175,14 +182,14 @@ impl Dialler {
         let Some(former_primary) = &self.former_primary else {
             return match greeted {
                 Ok(greeted) => greeted.grants_no_locks,
-                Err(_) => !addresses.has_answered() || addresses.is_replica(),
+                Err(_) => !self.has_answered(addresses) || addresses.is_replica(),
             };
         };
 
         // This dialler only probes a former primary. It wants that server even as a replica, and while it restarts.
         match greeted {
             Ok(greeted) => greeted.grants_no_locks && greeted.run_id() != former_primary,
-            Err(_) => !addresses.has_answered() && !self.has_used(addresses.accepted()),
+            Err(_) => !self.has_answered(addresses) && !self.has_used(addresses.accepted()),
         }
     }
 
@@ -195,10 +202,9 @@ impl Dialler {
         endpoint: &Endpoint,
         addresses: &Addresses,
         better_than: Option<HandshakeMode>,
-        grace: Duration,
     ) -> Option<Greeted> {
         let is_guarded = self.address.failover.is_possible();
-        if self.former_primary.is_some() || (is_guarded && self.used_primary.lock().is_none()) {
+        if self.former_primary.is_some() || (is_guarded && self.is_new()) {
             return None;
         }
 
@@ -208,7 +214,6 @@ impl Dialler {
                 break address;
             }
         };
-        let end_of_grace = Instant::now() + grace;
         let searched = self
             .search(endpoint, addresses.others()?, better_than, Duration::ZERO)
             .await;
@@ -223,7 +228,6 @@ impl Dialler {
         sleep(HEAD_START).await;
         next.detour.passed.push(silent);
         next.detour.silent = Some((silent, TimerInstant::now()));
-        sleep_until(end_of_grace).await;
         Some(next)
     }
 
@@ -290,6 +294,16 @@ impl Dialler {
             info: dialled.server_info.clone().unwrap_or_default(),
             left,
         });
+    }
+
+    /// SAFETY RULE (protocol §5): for a new client, a refused certificate counts as a reply. Clients that connected
+    /// before it was replaced may hold leases at that address. Any other client knows which server it wants.
+    fn has_answered(&self, addresses: &Addresses) -> bool {
+        addresses.has_reply() || (self.is_new() && addresses.0.lock().has_refused_certificate)
+    }
+
+    fn is_new(&self) -> bool {
+        self.used_primary.lock().is_none()
     }
 
     fn has_used_run(&self, run_id: &str) -> bool {
@@ -407,12 +421,6 @@ impl Addresses {
             .any(|it| !it.read().is_empty())
     }
 
-    /// SAFETY RULE (protocol §5): a refused certificate counts as a reply. Clients that connected before
-    /// it was replaced, or that have other certificates, may hold leases at that address.
-    fn has_answered(&self) -> bool {
-        self.has_reply() || self.0.lock().has_refused_certificate
-    }
-
     /// Returns the addresses for a handshake that skips the accepted one. `None` if no address has
     /// accepted a connection, or if there is no other.
     pub(super) fn others(&self) -> Option<Self> {
@@ -433,9 +441,8 @@ impl Addresses {
 /// Short enough for a wait of 50 ms to get its lock beside a dead first address.
 const HEAD_START: Duration = Duration::from_millis(20);
 
-/// How much longer a new client waits for a silent first address, if leaving it starts a quarantine. The
-/// address then has 2 s in all, which leaves the dial 1 s to finish at another.
-const GRACE_BEFORE_QUARANTINE: Duration = Duration::from_millis(1_500);
+/// How long a new client waits for a silent first address, if leaving it starts a quarantine.
+const GRACE_BEFORE_QUARANTINE: Duration = Duration::from_secs(2);
 
 /// The time for a name's other addresses, if its first is useless. After that, the dial still has time
 /// to report what is wrong with the first.
