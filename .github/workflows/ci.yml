@@ -27,6 +27,10 @@ jobs:
           components: rustfmt, clippy
           targets: wasm32-unknown-unknown
       - uses: Swatinem/rust-cache@v2
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       - run: bash .ci/run format lints docs oldest-dependencies
       # A target without files, sockets and clocks: the protocol's crate does no I/O.
       - run: cargo build --locked -p redsync-proto --target wasm32-unknown-unknown

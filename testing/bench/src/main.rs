@@ -14,6 +14,7 @@ mod growth;
 mod guarded;
 mod hold;
 mod hung;
+mod kinds;
 mod load;
 mod overload;
 mod pairs;
@@ -74,6 +75,8 @@ enum Measurement {
     Growth(growth::Options),
     /// Pairs of the lock libraries of Go, Node and Python.
     Peers(peers::Options),
+    /// Pairs of each kind of lock, beside Redisson.
+    Kinds(kinds::Options),
     /// Many callers that want one lock: the gap between two holders, and the time that callers
     /// wait.
     Contend(contend::Options),
@@ -186,6 +189,7 @@ async fn measure(measurement: &Measurement, report: &mut Report) -> Result<(), B
         Measurement::Scale(options) => scale::measure(options, report).await,
         Measurement::Growth(options) => growth::measure(options, report).await,
         Measurement::Peers(options) => peers::measure(options, report).await,
+        Measurement::Kinds(options) => kinds::measure(options, report).await,
         Measurement::Contend(options) => contend::measure(options, report).await,
         Measurement::Slots(options) => slots::measure(options, report).await,
         Measurement::Overload(options) => overload::table(options, report).await,
