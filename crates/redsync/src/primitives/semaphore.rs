@@ -9,8 +9,12 @@
 mod acquire;
 mod capacity;
 
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, OnceLock};
+
 use self::acquire::PermitAcquisition;
 use crate::engine::caller::Caller;
+use crate::engine::role::offers::Offers;
 use crate::error::{Error, Lost};
 use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
@@ -68,6 +72,8 @@ pub struct Semaphore<F = ()> {
     slots: u32,
     /// The thread that waits in a blocking call, if there is one.
     caller: Option<Caller>,
+    /// Keeps what the client knows of this semaphore from one call to the next.
+    offers: Arc<AssertUnwindSafe<OnceLock<Arc<Offers>>>>,
 }
 
 /// # Semaphores
@@ -82,6 +88,7 @@ impl Redsync {
             mutex: self.mutex(name),
             slots,
             caller: None,
+            offers: Arc::default(),
         }
     }
 }
@@ -247,6 +254,7 @@ impl Semaphore {
             mutex: self.mutex.fenced(),
             slots: self.slots,
             caller: self.caller,
+            offers: self.offers,
         }
     }
 }
@@ -276,7 +284,9 @@ impl<F: MaybeFence> Semaphore<F> {
     }
 
     fn begin(&self, permits: u32) -> Result<PermitAcquisition, Error> {
-        PermitAcquisition::begin(&self.mutex, self.caller, self.slots, permits)
+        let acquisition = PermitAcquisition::begin(&self.mutex, self.caller, self.slots, permits)?;
+        self.offers.get_or_init(|| Arc::clone(&acquisition.offers));
+        Ok(acquisition)
     }
 }
 

@@ -1,8 +1,10 @@
-//! A try and `taken_permits` read all slots in one request, where that is safe.
+//! Counts a semaphore's requests. A try and `taken_permits` read all slots in one request, where that is safe.
 
-use redsync::{Permit, Redsync, Semaphore};
-use redsync_testkit::{Front, RedisServer, servers};
+use redsync::{ErrorKind, Permit, Redsync, Semaphore};
+use redsync_testkit::{Front, RedisServer, ms, secs, servers};
+use tokio::time::sleep;
 
+use crate::support::network::simulate;
 use crate::support::{DEADLINE, client_for, connect_to};
 
 const SLOTS: u32 = 100;
@@ -80,4 +82,85 @@ async fn counting_permits_writes_nothing() {
             .text()
             .contains("rdb_changes_since_last_save:0\r")
     );
+}
+
+/// Returns a semaphore whose last caller has found it idle a moment ago.
+async fn idle(redsync: &Redsync, slots: u32) -> Semaphore {
+    let semaphore = redsync.semaphore("pool", slots).expiry(secs(600));
+    for _ in 0..2 {
+        semaphore.acquire().await.unwrap().release().await.unwrap();
+        sleep(ms(50)).await;
+    }
+    semaphore
+}
+
+#[test]
+fn a_permit_of_an_idle_semaphore_writes_only_its_slot() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let semaphore = idle(&network.client(&server.url()), SLOTS).await;
+        let before = scripts(&server);
+
+        let permit = semaphore.acquire().await.unwrap();
+        sleep(ms(50)).await;
+
+        // The release of the door and the renewal of the capacity lease are scripts.
+        assert_eq!(scripts(&server), before);
+        permit.release().await.unwrap();
+    });
+}
+
+#[test]
+fn a_caller_of_an_idle_semaphore_does_not_pass_one_that_is_at_the_door() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let semaphore = idle(&network.client(&server.url()), SLOTS).await;
+        let door = network
+            .client(&server.url())
+            .mutex("pool")
+            .expiry(secs(600));
+        let _earlier = door.lock().await.unwrap();
+
+        let acquired = semaphore.wait(secs(100)).acquire().await;
+
+        assert_eq!(acquired.unwrap_err().kind(), ErrorKind::Taken);
+    });
+}
+
+#[test]
+fn a_semaphore_that_was_idle_for_long_checks_its_size_again() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let semaphore = idle(&network.client(&server.url()), 3).await;
+        // Half of the drift allowance is 3 s.
+        sleep(secs(4)).await;
+        server.command(&["DEL", "{pool}:redsync:slots"]);
+        let _larger = idle(&network.client(&server.url()), 4).await;
+
+        let acquired = semaphore.acquire().await;
+
+        assert_eq!(acquired.unwrap_err().kind(), ErrorKind::Invalid);
+    });
+}
+
+#[test]
+fn a_crowd_enters_the_queue_of_one_slot_for_each_permit() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let semaphore = idle(&network.client(&server.url()), 3).await;
+        let call = async |_| {
+            for _ in 0..10 {
+                let permit = semaphore.acquire().await.unwrap();
+                sleep(ms(4)).await;
+                permit.release().await.unwrap();
+            }
+        };
+        let before = scripts(&server);
+
+        futures_util::future::join_all((0..20).map(call)).await;
+
+        // Two scripts enter and leave the door, two fetch the slot, and two release and offer it.
+        let per_permit = (scripts(&server) - before) as f64 / 200.0;
+        assert!(per_permit < 6.5, "{per_permit}");
+    });
 }

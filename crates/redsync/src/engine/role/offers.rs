@@ -10,7 +10,7 @@
 //! majority.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -19,15 +19,19 @@ use tokio::sync::Notify;
 use crate::engine::lock_order::Ordered;
 use crate::engine::queue::waiters::Waiters;
 use crate::node::{Offer, Offered};
-use crate::protocol::{Expiry, Fence, Instant, LockName, Slots};
+use crate::protocol::{Expiry, Fence, Instant, InvalidOption, LockName, Slots};
 use crate::random;
 
-/// Sends one client's offers for one semaphore. Its calls and permits share it.
+/// Holds what one client knows of one semaphore, and sends its offers. Its handles, calls and permits share it.
 #[derive(Debug)]
 pub(crate) struct Offers {
     pub(super) waiters: Arc<Waiters>,
     pub(super) door: LockName,
     pub(super) slots: Slots,
+    /// The name of the capacity lease.
+    pub(crate) capacity: LockName,
+    /// The name of each slot, from its first use on.
+    slot_names: Box<[OnceLock<LockName>]>,
     created: Instant,
     /// One for each node. `None` until the node has answered or failed.
     candidates: Ordered<Vec<Option<Candidate>>>,
@@ -38,6 +42,7 @@ pub(crate) struct Offers {
     /// Locked while a caller that has lost its reservation waits for all slots.
     pub(crate) all_queues: tokio::sync::Mutex<()>,
     seems_full: AtomicBool,
+    seems_idle: AtomicBool,
     /// How many callers of this client accept offers.
     pub(super) inboxes: AtomicUsize,
     /// The time and the expiry of this client's last renewal of the capacity lease, which records
@@ -55,27 +60,48 @@ struct Candidate {
 }
 
 impl Offers {
-    /// Returns the client's instance for the semaphore `door`.
-    pub(crate) fn of(waiters: &Arc<Waiters>, door: &LockName, slots: Slots) -> Arc<Self> {
+    /// Returns the client's instance for the semaphore `door`. Fails if that name is too long for a semaphore.
+    pub(crate) fn of(
+        waiters: &Arc<Waiters>,
+        door: &LockName,
+        slots: Slots,
+    ) -> Result<Arc<Self>, InvalidOption> {
+        let key = (door.clone(), slots);
         let mut all = waiters.roles.offers.lock();
-        let known = all.entry((door.clone(), slots)).or_default();
-        known.upgrade().unwrap_or_else(|| {
-            let offers = Arc::new(Self {
-                waiters: Arc::clone(waiters),
-                door: door.clone(),
-                slots,
-                created: waiters.engine.clock.now(),
-                candidates: Ordered::new(vec![None; waiters.engine.nodes.len()]),
-                candidate_added: Notify::new(),
-                full_search: tokio::sync::Mutex::default(),
-                all_queues: tokio::sync::Mutex::default(),
-                seems_full: AtomicBool::new(false),
-                inboxes: AtomicUsize::new(0),
-                last_renewal: Ordered::default(),
-            });
-            *known = Arc::downgrade(&offers);
-            offers
-        })
+        if let Some(known) = all.get(&key).and_then(Weak::upgrade) {
+            return Ok(known);
+        }
+
+        let capacity = door.slots_mark()?;
+        door.slot(Slots::MOST)?;
+        let offers = Arc::new(Self {
+            waiters: Arc::clone(waiters),
+            door: door.clone(),
+            slots,
+            capacity,
+            slot_names: (0..slots.number()).map(|_| OnceLock::new()).collect(),
+            created: waiters.engine.clock.now(),
+            candidates: Ordered::new(vec![None; waiters.engine.nodes.len()]),
+            candidate_added: Notify::new(),
+            full_search: tokio::sync::Mutex::default(),
+            all_queues: tokio::sync::Mutex::default(),
+            seems_full: AtomicBool::new(false),
+            seems_idle: AtomicBool::new(false),
+            inboxes: AtomicUsize::new(0),
+            last_renewal: Ordered::default(),
+        });
+        all.insert(key, Arc::downgrade(&offers));
+        Ok(offers)
+    }
+
+    /// Returns the name of a slot, whose `number` must be below the number of slots.
+    pub(crate) fn slot_name(&self, number: u32) -> LockName {
+        let derive = || {
+            self.door
+                .slot(number)
+                .expect("`of` has checked a longer name")
+        };
+        self.slot_names[number as usize].get_or_init(derive).clone()
     }
 
     /// Records that node `index` has answered in `epoch`.
@@ -168,13 +194,27 @@ impl Offers {
     pub(crate) fn are_taken(&self) -> bool {
         let engine = &self.waiters.engine;
         let (index, epoch) = self.dispatcher().unwrap_or((0, Fence::MAX));
-        Offer::new(self.door.clone(), epoch, [])
-            .is_ok_and(|offer| engine.nodes[index].offer(&engine.client, &offer).is_some())
+        let offer = self.offer_of(epoch, []);
+        engine.nodes[index].offer(&engine.client, &offer).is_some()
     }
 
     /// Returns true if the last offer has left callers waiting. New ones then need not search.
     pub(crate) fn seems_full(&self) -> bool {
         self.seems_full.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if this client's last caller has got its permits at its first attempt.
+    pub(crate) fn seems_idle(&self) -> bool {
+        self.seems_idle.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_idle(&self, is_idle: bool) {
+        self.seems_idle.store(is_idle, Ordering::Relaxed);
+    }
+
+    /// Returns true if several callers of this client wait for offers.
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.inboxes.load(Ordering::Relaxed) > 1
     }
 
     /// Offers `count` random slots for a waiter. Returns false if the dispatcher has not taken the
@@ -238,7 +278,7 @@ impl Offers {
         let slots = released
             .into_iter()
             .chain(chosen.into_iter().map(|slot| slot as u32));
-        let offer = Offer::new(self.door.clone(), epoch, slots).ok()?;
+        let offer = self.offer_of(epoch, slots);
 
         let sent = engine.clock.now();
         let answer = engine.nodes[index].offer(&engine.client, &offer)?;
@@ -251,6 +291,15 @@ impl Offers {
             _ => self.record_failure(index, sent),
         }
         offered
+    }
+
+    fn offer_of(&self, epoch: Fence, slots: impl IntoIterator<Item = u32>) -> Offer {
+        Offer {
+            door: self.door.clone(),
+            capacity: self.capacity.clone(),
+            epoch,
+            slots: slots.into_iter().map(|it| self.slot_name(it)).collect(),
+        }
     }
 
     /// Returns the unit for waits: a round trip to the dispatcher and a majority, but at least
@@ -283,7 +332,7 @@ impl Drop for Offers {
     }
 }
 
-/// With up to this many slots, the door's holder enters all their queues at once. That is cheap, and
+/// With up to this many slots, a lone waiter enters all their queues at once. That is cheap, and
 /// a handover there takes one round trip instead of two.
 pub(crate) const FEW_SLOTS: u32 = 4;
 

@@ -42,7 +42,7 @@ pub(super) struct PermitAcquisition {
     slots: Slots,
     permits: usize,
     capacity: CapacityLease,
-    offers: Arc<Offers>,
+    pub(super) offers: Arc<Offers>,
     door: Arc<Settings>,
     /// The settings that all slots share. They carry the semaphore's name.
     slot: Arc<Settings>,
@@ -100,7 +100,7 @@ impl PermitAcquisition {
         door.is_fenced = false;
         door.chosen_expiry = slot.expiry();
 
-        let offers = Offers::of(&call.waiters, &slot.name, slots);
+        let offers = Offers::of(&call.waiters, &slot.name, slots)?;
         let capacity = CapacityLease::new(&slot, &offers, slots)?;
         slot.role = Role::Slot {
             call: Arc::clone(&call.unfinished),
@@ -114,9 +114,6 @@ impl PermitAcquisition {
             slot: Arc::clone(&slot),
             inbox: None,
         };
-
-        // Fails if the semaphore's name is too long to derive the names of its slots.
-        slot.name.slot(Slots::MOST)?;
 
         let acquiring = Acquiring::begin(&call.engine, &slot.name, call.began);
         Ok(Self {
@@ -181,10 +178,10 @@ impl PermitAcquisition {
             let engine = &self.call.engine;
             let now = engine.clock.now();
 
-            // Under overload, most waiters give up. A renewal for each would take the processor
-            // from those that are served. So a waiter acts as if it had made the last one.
-            let may_share = !self.is_try && self.call.waiters.is_overloaded(&self.door.name, now);
-            let shared = self.capacity.fresh_renewal(now).filter(|_| may_share);
+            // A call that shares another's renewal acts as if it had made that itself.
+            let is_overloaded =
+                !self.is_try && self.call.waiters.is_overloaded(&self.door.name, now);
+            let shared = self.capacity.fresh_renewal(now, is_overloaded);
             let renewing = async {
                 match shared {
                     Some(_) => Ok(()),
@@ -264,13 +261,24 @@ impl PermitAcquisition {
     /// Collects the slots. Without contention, it first attempts the door and the slots together,
     /// to save a round trip.
     async fn collect(&self) -> Result<Guards, Error> {
-        if !self.call.is_contended(&self.door) {
+        if self.call.is_contended(&self.door) {
+            self.offers.set_idle(false);
+        } else {
+            if self.permits == 1
+                && self.offers.seems_idle()
+                && let Some(held) = self.take_if_door_is_free().await?
+            {
+                return Ok(held);
+            }
+
             let (door, (held, failure)) = tokio::join!(
                 self.call.attempt(&self.door),
                 self.attempt_slots(self.random_slots())
             );
+            let is_served = door.is_ok() && held.iter().len() == self.permits;
+            self.offers.set_idle(is_served);
             match (door, failure) {
-                (Ok(_), _) if held.iter().len() == self.permits => return Ok(held),
+                _ if is_served => return Ok(held),
                 (Err(error), _) | (_, Some(error)) if self.call.is_final(&error) => {
                     return Err(error);
                 }
@@ -291,6 +299,30 @@ impl PermitAcquisition {
             Box::pin(self.queue_for_offers()).await
         } else {
             Box::pin(self.queue_at(Arc::clone(&self.door))).await
+        }
+    }
+
+    /// Attempts a slot, and keeps it if nobody is at the door. Reading the door takes one request, whereas taking
+    /// and releasing it takes two. But a miss costs a round trip, so this is only for a semaphore that seems idle.
+    async fn take_if_door_is_free(&self) -> Result<Option<Guards>, Error> {
+        let timeout = self.door.timeout();
+        if self.call.time_left() <= timeout {
+            return Ok(None);
+        }
+
+        let door = vec![self.door.name.clone()];
+        let (door, (held, failure)) = tokio::join!(
+            self.call.engine.read_states(door, timeout),
+            self.attempt_slots(self.random_slots())
+        );
+        if matches!(door.states[..], [LockState::Free]) && held.iter().len() > 0 {
+            return Ok(Some(held));
+        }
+
+        self.offers.set_idle(false);
+        match failure {
+            Some(error) if self.call.is_final(&error) => Err(error),
+            _ => Ok(None),
         }
     }
 
@@ -331,7 +363,7 @@ impl PermitAcquisition {
     async fn wait_for_slots(&self, door: Guard, mut held: Guards) -> Result<Option<Guards>, Error> {
         let mut waits = JoinSet::new();
         for slot in 0..self.slots.number() {
-            let name = self.slot.name.slot(slot)?;
+            let name = self.offers.slot_name(slot);
             if held.iter().len() < self.permits && held.get(&name).is_none() {
                 // One task for each slot, so that a reply wakes only that slot's wait.
                 waits.spawn(wait_for_slot(&self.call, &self.slot, name).in_current_span());
@@ -467,7 +499,7 @@ impl PermitAcquisition {
     /// than `Taken`.
     async fn attempt_slots(&self, slots: Vec<u32>) -> (Guards, Option<Error>) {
         let attempt = async |slot: u32| {
-            let settings = self.slot.named(self.slot.name.slot(slot)?);
+            let settings = self.slot.named(self.offers.slot_name(slot));
             if self.is_try {
                 try_once(&self.call.engine, &settings, TryLimit::TimeoutsOnly).await
             } else {

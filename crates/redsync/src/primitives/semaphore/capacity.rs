@@ -5,9 +5,11 @@
 //! has ended.
 //!
 //! A caller renews the lease when it arrives, and regularly while it waits. Once it has a permit, the
-//! permit's renewals include the lease. Under overload, arriving waiters share a recent renewal.
+//! permit's renewals include the lease. Callers of one client that arrive in quick succession share
+//! a renewal.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::engine::Engine;
 use crate::engine::role::offers::Offers;
@@ -27,6 +29,8 @@ pub(super) struct CapacityLease {
     slots: Slots,
     /// The request for the lease. It has the same expiry as a slot's lease.
     claim: Claim,
+    /// How much longer a lease lasts on the nodes than a permit relies on it.
+    drift: Duration,
 }
 
 impl CapacityLease {
@@ -36,8 +40,10 @@ impl CapacityLease {
         offers: &Arc<Offers>,
         slots: Slots,
     ) -> Result<Self, InvalidOption> {
-        let named = settings.named(settings.name.slots_mark()?);
-        let mut claim = named.config_for(slots.token()?, None).claim;
+        let named = settings.named(offers.capacity.clone());
+        let config = named.config_for(slots.token()?, None);
+        let drift = settings.expiry() - config.trusted();
+        let mut claim = config.claim;
         // All clients share this token, so it keeps no holder from putting anything back.
         claim.quarantine_rule = None;
 
@@ -51,6 +57,7 @@ impl CapacityLease {
             offers: Arc::clone(offers),
             slots,
             claim,
+            drift,
         })
     }
 
@@ -74,14 +81,22 @@ impl CapacityLease {
             .await
     }
 
-    /// Returns the time of another call's renewal, if this call can skip its own. That renewal must
-    /// be so recent that it lasts until this call or its permit renews the lease.
-    pub(super) fn fresh_renewal(&self, now: Instant) -> Option<Instant> {
+    /// Returns the time of another call's renewal, if this call can skip its own.
+    ///
+    /// Usually that renewal must outlast a permit that is granted at once. Under overload, most waiters give up, and
+    /// a renewal for each would take the processor from those that are served. It then only has to last until
+    /// this call or its permit renews the lease.
+    pub(super) fn fresh_renewal(&self, now: Instant, is_overloaded: bool) -> Option<Instant> {
         let options = &self.settings.options;
-        let (sent, expiry) = self.offers.last_renewal()?;
         let will_renew = options.renew && options.max_hold.is_none();
-        let is_fresh = expiry >= self.claim.expiry && now < sent + self.settings.expiry() / 8;
-        (will_renew && is_fresh).then_some(sent)
+        let max_age = if is_overloaded && will_renew {
+            self.settings.expiry() / 8
+        } else {
+            self.drift / 2
+        };
+
+        let (sent, expiry) = self.offers.last_renewal()?;
+        (expiry >= self.claim.expiry && now < sent + max_age).then_some(sent)
     }
 
     /// Renews the lease in the background, unless it lasts as long as the permit that is `held`.

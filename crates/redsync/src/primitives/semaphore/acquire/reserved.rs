@@ -37,9 +37,13 @@ impl PermitAcquisition {
 
     /// Returns how long the door's holder waits for a reservation: about as many round trips as it
     /// takes requests to enter the queues of all slots. `None` if it enters them at once, because
-    /// they are few, or because no reservation can come.
+    /// they are few and it waits alone, or because no reservation can come.
     fn time_for_offers(&self) -> Option<Duration> {
-        let steps = self.slots.number().saturating_sub(FEW_SLOTS).min(MAX_STEPS);
+        let mut steps = self.slots.number().saturating_sub(FEW_SLOTS).min(MAX_STEPS);
+        // The queues admit one caller at a time, whereas offers fill several slots at once.
+        if self.offers.is_crowded() {
+            steps = steps.max(self.slots.number().min(FEW_SLOTS) - 1);
+        }
         if steps == 0 || !self.accepts_offers() {
             return None;
         }
