@@ -10,6 +10,7 @@ use std::time::Duration;
 
 pub(crate) use self::debug::debug_error;
 use crate::events::LossReason;
+use crate::jobs::OrderRefusal;
 use crate::node::{Applied, FaultKind, Holder, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::{InvalidOption, LockName, Quorum};
 
@@ -142,6 +143,8 @@ pub enum Error {
         /// What is missing.
         reason: String,
     },
+    /// An order for a job was refused. No call returns this: `?` makes it from an [`OrderRefusal`].
+    OrderRefused(OrderRefusal),
 }
 
 /// What was attempted when an [`Error`] occurred.
@@ -185,6 +188,8 @@ pub enum ErrorKind {
     ShutDown,
     /// [`Error::Runtime`]: the client lacks a runtime or a thread that it needs.
     Runtime,
+    /// [`Error::OrderRefused`]: the order does not suit the job. Nothing has changed.
+    OrderRefused,
 }
 
 /// Why one node did not agree.
@@ -334,6 +339,7 @@ impl Error {
                 ErrorKind::Invalid
             }
             Self::Runtime { .. } => ErrorKind::Runtime,
+            Self::OrderRefused(_) => ErrorKind::OrderRefused,
         }
     }
 
@@ -354,7 +360,8 @@ impl Error {
             | Self::InvalidUrl(_)
             | Self::DuplicateNode { .. }
             | Self::ShutDown
-            | Self::Runtime { .. } => None,
+            | Self::Runtime { .. }
+            | Self::OrderRefused(_) => None,
         }
     }
 
@@ -617,6 +624,12 @@ impl StdError for Lost {}
 impl From<Lost> for Error {
     fn from(lost: Lost) -> Self {
         Self::Lost(lost)
+    }
+}
+
+impl From<OrderRefusal> for Error {
+    fn from(refusal: OrderRefusal) -> Self {
+        Self::OrderRefused(refusal)
     }
 }
 

@@ -73,6 +73,7 @@ impl Debug for Error {
             Self::DuplicateNode { first, second } => show("DuplicateNode", fields![first, second]),
             Self::ShutDown => show("ShutDown", &[]),
             Self::Runtime { reason } => show("Runtime", fields![reason]),
+            Self::OrderRefused(refusal) => show("OrderRefused", fields![refusal]),
             Self::Lost(lost) => debug_wrapper(f, "Lost", lost),
             Self::InvalidOption(invalid) => debug_wrapper(f, "InvalidOption", invalid),
             Self::InvalidUrl(invalid) => debug_wrapper(f, "InvalidUrl", invalid),

@@ -43,6 +43,24 @@ pub struct Ordered {
 }
 
 /// Why an order was not given. Nothing has changed.
+///
+/// `?` turns it into [`Error::OrderRefused`]:
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
+/// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
+/// use redsync::{Error, OrderRefusal, Ordered, Redsync};
+///
+/// async fn skip_invoices(redsync: &Redsync) -> Result<Ordered, Error> {
+///     Ok(redsync.skip_job("lock:invoices").await??)
+/// }
+///
+/// let skipped = skip_invoices(&redsync).await;
+/// assert!(matches!(skipped, Err(Error::OrderRefused(OrderRefusal::UnknownJob))));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OrderRefusal {

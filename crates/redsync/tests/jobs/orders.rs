@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redsync::inspect::{JobState, SkipReason};
 use redsync::node::{Claim, Expiry, Node, Uptime};
-use redsync::{ErrorKind, LockName, Once, OrderRefusal, Redsync, Token};
+use redsync::{Error, ErrorKind, LockName, Once, OrderRefusal, Redsync, Token};
 use redsync_testkit::secs;
 use tokio::time::sleep;
 
@@ -86,6 +86,24 @@ async fn an_order_that_is_refused_changes_nothing() {
     let empty = client.pause_job("job", Duration::ZERO).await.unwrap_err();
     assert_eq!(empty.kind(), ErrorKind::Invalid);
     assert_eq!(nodes[0].count(Kind::Acquire), writes);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_converts_into_an_error_that_keeps_its_reason() {
+    let (_, _, client) = world(1);
+    let skip = async || -> Result<_, Error> { Ok(client.skip_job("jbo").await??) };
+
+    let error = skip().await.unwrap_err();
+
+    assert!(matches!(
+        error,
+        Error::OrderRefused(OrderRefusal::UnknownJob)
+    ));
+    assert_eq!(error.kind(), ErrorKind::OrderRefused);
+    assert_eq!(
+        format!("{error:?}"),
+        "OrderRefused(the order was refused: there is no such job)"
+    );
 }
 
 #[tokio::test(start_paused = true)]
