@@ -169,7 +169,8 @@ pub enum Operation {
 pub enum ErrorKind {
     /// [`Error::Taken`]: another client holds the lock. Try again later.
     Taken,
-    /// [`Error::NoQuorum`]: too few nodes answer or vote. Retry, unless there is a [`Error::remedy`].
+    /// [`Error::NoQuorum`]: too few nodes answer or vote. Retry, unless there is a [`Error::remedy`], or
+    /// a job [is in doubt](Error::is_in_doubt).
     NoQuorum,
     /// [`Error::ValidityExhausted`]: the nodes answered too late for the expiry. A retry may succeed.
     ValidityExhausted,
@@ -393,7 +394,8 @@ impl Error {
 
     /// Returns what an operator must change before the lock can be acquired, for an
     /// [`Error::NoQuorum`] that waiting does not resolve. If the nodes need different changes,
-    /// returns the one that most of them need. Returns `None` if a later try may succeed.
+    /// returns the one that most of them need. Returns `None` if the nodes need no change. A
+    /// retry may then succeed, unless a job [is in doubt](Error::is_in_doubt).
     pub fn remedy(&self) -> Option<Remedy> {
         let Self::NoQuorum { total, nodes, .. } = self else {
             return None;
@@ -401,6 +403,43 @@ impl Error {
         Remedy::of_too_many(
             nodes.iter().filter_map(NodeError::remedy),
             Quorum::of(*total).ok()?,
+        )
+    }
+
+    /// Returns true if a job did not start because the nodes may have forgotten its last run, as after
+    /// a restart. A job that runs [at most once](crate::Once::at_most_once) then fails instead of guessing.
+    ///
+    /// The kind is [`ErrorKind::NoQuorum`], as in an outage, but a retry cannot bring the record back.
+    /// Check whether the job has run, and call [`retry_job`](crate::Redsync::retry_job) if it has not.
+    /// To decide in advance, set [`run_if_unknown`](crate::Once::run_if_unknown).
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// # let day = std::time::Duration::from_secs(86_400);
+    /// # async fn pay() -> std::io::Result<()> { Ok(()) }
+    /// use redsync::ErrorKind;
+    ///
+    /// let payment = redsync.once("lock:pay", day).at_most_once();
+    /// match payment.run(async { pay().await }).await {
+    ///     Ok(paid) => _ = paid.transpose()?,
+    ///     Err(error) if error.is_in_doubt() => println!("ask the bank whether we have paid"),
+    ///     Err(error) if error.kind() == ErrorKind::NoQuorum && error.remedy().is_none() => {
+    ///         println!("an outage; try again soon");
+    ///     }
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub const fn is_in_doubt(&self) -> bool {
+        matches!(
+            self,
+            Self::NoQuorum {
+                is_job_in_doubt: true,
+                ..
+            }
         )
     }
 

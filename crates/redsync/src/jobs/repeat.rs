@@ -390,12 +390,7 @@ impl RepeatLoop {
             };
             events::scheduled_run_not_started(self.job.mutex.name(), time, &error);
 
-            if let Error::Taken { .. }
-            | Error::NoQuorum {
-                is_job_in_doubt: true,
-                ..
-            } = error
-            {
+            if error.kind() == ErrorKind::Taken || error.is_in_doubt() {
                 round.close(NO_RETRY);
                 return Ok(None);
             }

@@ -118,6 +118,27 @@ async fn after_an_edit_each_new_time_is_due_and_a_common_one_runs_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_error_tells_a_job_in_doubt_from_an_outage() {
+    let calendar = Calendar::new();
+    let nodes = calendar.nodes(1);
+    let job = hourly(&calendar, &nodes).at_most_once().wait(secs(1));
+    runs(&job).await;
+    calendar.at(1.5 * HOUR).await;
+
+    nodes[0].is_down(true);
+    let outage = job.begin().await.unwrap_err();
+    nodes[0].is_down(false);
+    nodes[0].restart();
+    calendar.at(1.6 * HOUR).await;
+    let doubt = job.begin().await.unwrap_err();
+
+    assert_eq!(
+        [outage, doubt].map(|error| (error.kind(), error.is_in_doubt())),
+        [(ErrorKind::NoQuorum, false), (ErrorKind::NoQuorum, true)]
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restart_puts_the_times_until_five_minutes_later_in_doubt() {
     for (before, is_in_doubt) in [(301.0, false), (299.0, true)] {
         let calendar = Calendar::new();

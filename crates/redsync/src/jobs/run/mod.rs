@@ -339,11 +339,7 @@ impl Call {
 
     /// Ends the call with `error`. If the run is in doubt, the job list then says so.
     async fn refuse(&self, error: Error) -> Error {
-        if let Error::NoQuorum {
-            is_job_in_doubt: true,
-            ..
-        } = error
-        {
+        if error.is_in_doubt() {
             self.register_lost_runs(Some(Status::Unknown)).await;
         }
         error
