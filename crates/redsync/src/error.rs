@@ -164,6 +164,12 @@ pub enum Operation {
 }
 
 /// The category of an [`Error`]. Match on it to decide what to do next.
+///
+/// It displays as the label that redsync's own events and metrics give it:
+///
+/// ```
+/// assert_eq!(redsync::ErrorKind::NoQuorum.to_string(), "no_quorum");
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {

@@ -58,6 +58,7 @@ mod go {
 }
 
 mod jobs {
+    mod formats;
     mod full_server;
     mod histories;
     mod job_file;

@@ -60,10 +60,7 @@ pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
 /// Returns the lines of `status` that the run record cannot provide. Each begins with a line break.
 pub(crate) fn status_lines(job: &Job) -> String {
     let now = Duration::from_millis(now_in_millis());
-    let mut text = format!(
-        "\n  the job's state is {}",
-        state_name(job.state(DEFAULT_GRACE))
-    );
+    let mut text = format!("\n  the job's state is {}", job.state(DEFAULT_GRACE));
     if let Some(schedule) = &job.schedule {
         text.push_str(&format!(
             "; its schedule is {}",
@@ -89,7 +86,7 @@ pub(crate) fn to_json(job: &Job, grace: Duration) -> Value {
     let paused = |until: Duration| json!({ "by": job.paused_by, "until": until.as_secs() });
     json!({
         "name": job.name.as_str(),
-        "state": state_name(job.state(grace)),
+        "state": job.state(grace).to_string(),
         "schedule": job.schedule,
         "next": job.next.as_secs(),
         "due": job.due.as_secs(),
@@ -149,7 +146,7 @@ fn row(job: &Job, grace: Duration, now: Duration) -> [String; 6] {
     };
     [
         names::shown(job.name.as_str()),
-        state_name(job.state(grace)).to_owned(),
+        job.state(grace).to_string(),
         clean(job.schedule.as_deref().unwrap_or(NOTHING), usize::MAX),
         relative(job.next, now),
         attempt(&job.last_success),
@@ -227,17 +224,6 @@ fn attempt_to_json(attempt: &JobAttempt) -> Value {
 
 fn owner(holder: &Holder) -> String {
     clean(holder.owner().unwrap_or("an unknown machine"), usize::MAX)
-}
-
-const fn state_name(state: JobState) -> &'static str {
-    match state {
-        JobState::Ok => "ok",
-        JobState::Running => "running",
-        JobState::Paused => "paused",
-        JobState::Overdue => "overdue",
-        JobState::Unknown => "unknown",
-        _ => "failed",
-    }
 }
 
 /// How late a job may start before it is overdue, unless `--grace` says otherwise.

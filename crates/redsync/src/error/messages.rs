@@ -3,7 +3,7 @@
 use std::fmt::{self, Write};
 use std::time::Duration;
 
-use super::{Error, Lost, NodeError, Operation};
+use super::{Error, ErrorKind, Lost, NodeError, Operation};
 use crate::node::Holder;
 use crate::protocol::words::{self, Message, NEW_OR_RESTARTED};
 use crate::protocol::{LockName, Quorum, Token};
@@ -478,6 +478,31 @@ impl NodeError {
 impl fmt::Display for NodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.message().fmt(f)
+    }
+}
+
+impl ErrorKind {
+    /// Returns the kind's name in events and metrics.
+    pub(crate) const fn label(self) -> &'static str {
+        match self {
+            Self::Taken => "taken",
+            Self::NoQuorum => "no_quorum",
+            Self::ValidityExhausted => "validity_exhausted",
+            Self::AlreadyExpired => "already_expired",
+            Self::Lost => "lost",
+            Self::Cancelled => "cancelled",
+            Self::WouldDeadlock => "would_deadlock",
+            Self::Invalid => "invalid",
+            Self::ShutDown => "shut_down",
+            Self::Runtime => "no_runtime",
+            Self::OrderRefused => "order_refused",
+        }
+    }
+}
+
+impl fmt::Display for ErrorKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.label())
     }
 }
 

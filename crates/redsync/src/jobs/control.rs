@@ -23,6 +23,20 @@ use crate::protocol::{
 use crate::redsync::Redsync;
 
 /// What an order has done. Points in time count from 1970.
+///
+/// It displays as one line for a log, whose wording can change:
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
+/// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
+/// # let day = std::time::Duration::from_secs(86_400);
+/// # redsync.once("lock:pay", day).run(async { Ok::<_, ()>(()) }).await?;
+/// let ordered = redsync.retry_job("lock:pay").await??;
+/// assert_eq!(ordered.to_string(), "the job is due");
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ordered {
@@ -40,6 +54,31 @@ pub struct Ordered {
     pub ended_pause: Option<Duration>,
     /// If a resumption has taken back a skip, the scheduled time that now runs after all.
     pub ended_skip: Option<Duration>,
+}
+
+impl fmt::Display for Ordered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.next {
+            None => f.write_str("the order is stored, but the nodes do not know the job")?,
+            Some(_) if self.is_due => f.write_str("the job is due")?,
+            Some(next) => write!(f, "the job runs next at Unix time {}", next.as_secs())?,
+        }
+        if self.is_running {
+            f.write_str("; it is running now")?;
+        }
+
+        for (words, time) in [
+            ("the order concerns its run for", self.scheduled),
+            ("it is paused until", self.paused_until),
+            ("it is no longer paused until", self.ended_pause),
+            ("it no longer skips its run for", self.ended_skip),
+        ] {
+            if let Some(time) = time {
+                write!(f, "; {words} Unix time {}", time.as_secs())?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Why an order was not given. Nothing has changed.

@@ -1,5 +1,6 @@
 //! Defines what the job list shows of one scheduled job. All of it comes from the job's [`Timeline`].
 
+use std::fmt;
 use std::time::Duration;
 
 use super::store::snapshot::Snapshot;
@@ -82,6 +83,12 @@ impl Job {
 
 /// The state of a [`Job`]. If several apply, the first of `Failed`, `Overdue`, `Paused`, `Unknown` and `Running`
 /// counts.
+///
+/// It displays as the word that `redsync jobs` prints:
+///
+/// ```
+/// assert_eq!(redsync::inspect::JobState::Overdue.to_string(), "overdue");
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobState {
@@ -98,6 +105,19 @@ pub enum JobState {
     /// The nodes have lost their data, and no machine knows whether the last time has succeeded. This ends with the
     /// next run, or when an operator retries, skips or pauses the job.
     Unknown,
+}
+
+impl fmt::Display for JobState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Failed => "failed",
+            Self::Overdue => "overdue",
+            Self::Running => "running",
+            Self::Ok => "ok",
+            Self::Paused => "paused",
+            Self::Unknown => "unknown",
+        })
+    }
 }
 
 /// One attempt to run a scheduled time.

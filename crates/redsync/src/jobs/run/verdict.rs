@@ -1,10 +1,28 @@
 //! Defines the reasons that a call gives for skipping a job, or for running it on a guess.
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::node::Holder;
+use crate::protocol::words::{clean, in_words};
 
 /// Why a job is not due: the result of [`Once::skip_reason`](crate::Once::skip_reason).
+///
+/// It displays as one line for a log, whose wording can change:
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), redsync::Error> {
+/// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
+/// # let day = std::time::Duration::from_secs(86_400);
+/// let report = redsync.once("lock:report", day);
+/// # report.run(async { Ok::<_, ()>(()) }).await?;
+/// if let Some(reason) = report.skip_reason().await? {
+///     println!("no report: {reason}"); // the job has run on web-1:20, and is due again within 16 h
+/// }
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum SkipReason {
@@ -42,6 +60,45 @@ pub enum SkipReason {
         /// How long until its first time.
         due_in: Duration,
     },
+}
+
+impl fmt::Display for SkipReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ran(last) => {
+                let owner = last.holder.owner().unwrap_or("an unknown machine");
+                write!(f, "the job has run on {}", clean(owner, usize::MAX))?;
+                if last.has_other_schedule {
+                    f.write_str(" under another schedule")?;
+                }
+                if last.is_next_called_off {
+                    f.write_str(", and its next run is called off")
+                } else {
+                    write!(f, ", and is due again within {}", in_words(last.due_in))
+                }
+            }
+            Self::Remembered { due_in, .. } => write!(
+                f,
+                "this machine remembers a run of the job, which is due again within {}",
+                in_words(*due_in)
+            ),
+            Self::Paused { until, by, .. } => write!(
+                f,
+                "{} has paused the job until Unix time {}",
+                clean(by.as_deref().unwrap_or("an operator"), usize::MAX),
+                until.as_secs()
+            ),
+            Self::CalledOff { .. } => f.write_str("an operator has called this run off"),
+            Self::InDoubt => f.write_str("the nodes cannot say whether the job has run"),
+            Self::NotItsDay { due_in } => {
+                write!(
+                    f,
+                    "the job is new, and its first time is in {}",
+                    in_words(*due_in)
+                )
+            }
+        }
+    }
 }
 
 /// The run that keeps a job from being due.
