@@ -110,7 +110,7 @@
 //! | `sqlite` | `sqlite://` URLs: one machine, many processes | |
 //! | `blocking` | the module `blocking`: locks without async | |
 //! | `schedule` | jobs with a cron schedule: `Redsync::once_at`, `Once::repeat` | |
-//! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`]; `Deserialize` for [`LockOptions`] | |
+//! | `serde` | `Serialize` and `Deserialize` for [`Lease`] and [`Fence`]; `Deserialize` for [`LockOptions`]; `Serialize` for [`Job`](inspect::Job) and [`Ordered`] | |
 //! | `metrics` | metrics through the `metrics` facade, 0.24 and 0.25; `docs/reference/monitoring.md` in [the manual](#the-manual) lists their names | |
 //!
 //! [Redlock]: https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/

@@ -71,17 +71,10 @@ pub(super) async fn order(
     }
     if report.json || !report.quiet {
         report.result(describe(action, name, &ordered), || {
-            let seconds = |time: Option<Duration>| time.map(|time| time.as_secs());
-            json!({
-                "name": name,
-                "order": name_of(action),
-                "scheduled": seconds(ordered.scheduled),
-                "paused_until": seconds(ordered.paused_until),
-                "next": seconds(ordered.next),
-                "is_due": ordered.is_due,
-                "ended_pause": seconds(ordered.ended_pause),
-                "ended_skip": seconds(ordered.ended_skip),
-            })
+            let mut object = json!(ordered);
+            object["name"] = json!(name);
+            object["order"] = json!(name_of(action));
+            object
         })?;
     }
     Ok(Exit::Success)

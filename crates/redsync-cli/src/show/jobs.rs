@@ -7,7 +7,6 @@ use redsync::inspect::{Holder, Job, JobAttempt, JobOutcome, JobState};
 use redsync_proto::words::clean;
 use serde_json::{Value, json};
 
-use crate::report::millis;
 use crate::show::time::{moment, now_in_millis, relative, roughly};
 use crate::text::names;
 
@@ -60,7 +59,7 @@ pub(crate) fn table(jobs: &[Job], grace: Duration) -> String {
 /// Returns the lines of `status` that the run record cannot provide. Each begins with a line break.
 pub(crate) fn status_lines(job: &Job) -> String {
     let now = Duration::from_millis(now_in_millis());
-    let mut text = format!("\n  the job's state is {}", job.state(DEFAULT_GRACE));
+    let mut text = format!("\n  the job's state is {}", job.state(Job::DEFAULT_GRACE));
     if let Some(schedule) = &job.schedule {
         text.push_str(&format!(
             "; its schedule is {}",
@@ -81,20 +80,9 @@ pub(crate) fn status_lines(job: &Job) -> String {
 }
 
 pub(crate) fn to_json(job: &Job, grace: Duration) -> Value {
-    let running =
-        |holder: &Holder| json!({ "owner": holder.owner(), "for_ms": job.running_for.map(millis) });
-    let paused = |until: Duration| json!({ "by": job.paused_by, "until": until.as_secs() });
-    json!({
-        "name": job.name.as_str(),
-        "state": job.state(grace).to_string(),
-        "schedule": job.schedule,
-        "next": job.next.as_secs(),
-        "due": job.due.as_secs(),
-        "running": job.running.as_ref().map(running),
-        "paused": job.paused_until.map(paused),
-        "last_success": job.last_success.as_ref().map(attempt_to_json),
-        "last_failure": job.last_failure.as_ref().map(attempt_to_json),
-    })
+    let mut object = json!(job);
+    object["state"] = json!(job.state(grace));
+    object
 }
 
 /// Returns the same gauge that the library's loop records, and one for each pause.
@@ -203,31 +191,9 @@ fn attempt_to_text(attempt: &JobAttempt, now: Duration) -> String {
     }
 }
 
-fn attempt_to_json(attempt: &JobAttempt) -> Value {
-    let outcome = match attempt.outcome {
-        JobOutcome::Succeeded => "succeeded",
-        JobOutcome::Failed => "failed",
-        JobOutcome::Crashed => "crashed",
-        _ => "unknown",
-    };
-
-    json!({
-        "scheduled": attempt.scheduled.as_secs(),
-        "started": attempt.holder.since().map(|since| since / 1_000),
-        "owner": attempt.holder.owner(),
-        "outcome": outcome,
-        "took_ms": attempt.took.map(millis),
-        "exit_code": attempt.exit_code,
-        "reason": attempt.reason,
-    })
-}
-
 fn owner(holder: &Holder) -> String {
     clean(holder.owner().unwrap_or("an unknown machine"), usize::MAX)
 }
-
-/// How late a job may start before it is overdue, unless `--grace` says otherwise.
-pub(crate) const DEFAULT_GRACE: Duration = Duration::from_mins(5);
 
 const HEADINGS: [&str; 6] = [
     "JOB",

@@ -40,6 +40,9 @@ pub struct Job {
 }
 
 impl Job {
+    /// The `grace` of a serialised job's [state](Self::state), and the default of `redsync jobs --grace`.
+    pub const DEFAULT_GRACE: Duration = Duration::from_mins(5);
+
     /// Returns the job's state when it was read, if a run may start as late as `grace` after its
     /// time.
     ///

@@ -9,6 +9,7 @@
 //! * `repeat`: the loop that makes a call at each scheduled time.
 //! * `list` and `job`: the job list, and what it shows of each job.
 //! * `control`: retry, skip, pause and resume.
+//! * `serialize`: jobs and orders as JSON, for programs and for the command.
 //! * `store`: reads and writes what a job keeps on the nodes.
 //! * `local_record` and `job_file`: what a machine keeps, in case the nodes lose their data.
 //! * `schedule`: cron expressions and time zones.
@@ -30,6 +31,8 @@ mod job_file;
 mod local_record;
 #[cfg(feature = "schedule")]
 mod schedule;
+#[cfg(feature = "serde")]
+mod serialize;
 mod store;
 
 pub use self::control::{OrderRefusal, Ordered};

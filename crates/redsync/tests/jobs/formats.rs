@@ -1,8 +1,9 @@
-//! What a program gets if it prints a job's values.
+//! What a program gets if it prints or serialises a job's values.
 
 use redsync::inspect::SkipReason;
 use redsync::{Once, Redsync};
 use redsync_testkit::secs;
+use serde_json::json;
 
 use crate::support::calendar::{Calendar, START};
 
@@ -89,5 +90,59 @@ async fn an_order_says_what_follows_from_it() {
         format!(
             "the job runs next at Unix time {first}; it no longer skips its run for Unix time {first}"
         )
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_has_the_members_that_the_command_documents() {
+    let (calendar, client, job) = job_that_has_run().await;
+    calendar.at(HOUR as f64).await;
+    let _turn = job.begin().await.unwrap().unwrap();
+    calendar.at(HOUR as f64 + 2.0).await;
+    client.pause_job("job", secs(60)).await.unwrap().unwrap();
+
+    let job = client.job("job").await.unwrap().unwrap();
+
+    assert_eq!(
+        json!(job),
+        json!({
+            "name": "job",
+            "state": "paused",
+            "schedule": job.schedule.as_ref().unwrap(),
+            "next": START + 2 * HOUR,
+            "due": job.due.as_secs(),
+            "running": { "owner": "web-1", "for_ms": 2_000 },
+            "paused": { "by": job.paused_by.as_ref().unwrap(), "until": START + HOUR + 62 },
+            "last_success": {
+                "scheduled": START,
+                "started": START,
+                "owner": "web-1",
+                "outcome": "succeeded",
+                "took_ms": 0,
+                "exit_code": null,
+                "reason": null,
+            },
+            "last_failure": null,
+        })
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_order_has_the_members_that_the_command_documents() {
+    let (_, client, _) = job_that_has_run().await;
+
+    let skipped = client.skip_job("job").await.unwrap().unwrap();
+
+    assert_eq!(
+        json!(skipped),
+        json!({
+            "scheduled": START + HOUR,
+            "paused_until": null,
+            "next": START + 2 * HOUR,
+            "is_due": false,
+            "is_running": false,
+            "ended_pause": null,
+            "ended_skip": null,
+        })
     );
 }
