@@ -94,3 +94,17 @@ fn the_error_for_a_bad_duration_is_short_and_shows_a_good_one() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn clones_of_a_builder_share_its_nodes_and_settings_but_not_later_changes() {
+    let builder = redsync::Redsync::builder()
+        .nodes(redsync::node::MemoryNode::new())
+        .owner("billing");
+    let prefixed = builder.clone().prefix("eu:").build().unwrap();
+    let plain = builder.build().unwrap();
+
+    let _guard = prefixed.mutex("invoices").lock().await.unwrap();
+
+    let taken = plain.mutex("eu:invoices").lock_now().await.unwrap_err();
+    assert!(taken.to_string().contains("held by billing"), "{taken}");
+}
