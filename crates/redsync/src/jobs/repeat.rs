@@ -69,6 +69,24 @@ impl Once {
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let job = redsync.once_at(name, schedule);` and `job.repeat(stop, work)`.
+    /// To spawn it, wrap it in an `async move` block. The work cannot be an `async move` closure that owns a
+    /// handle, but an `async` closure can borrow one from that block:
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let redsync = redsync::Redsync::connect(["memory:"]).await?;
+    /// # async fn send_report(_: &str, _: std::time::Duration) -> std::io::Result<()> { Ok(()) }
+    /// # let stop = tokio::time::sleep(std::time::Duration::from_secs(3 * 86_400));
+    /// # let database = String::new();
+    /// let job = redsync.once_at("lock:report", "30 2 * * *");
+    /// let task = tokio::spawn(async move {
+    ///     job.repeat(stop, async |time| send_report(&database, time).await).await
+    /// });
+    /// # task.await??;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// The work is called only once the lock is held. Tasks, threads and child processes that it
     /// starts can outlive the lock; see

@@ -218,3 +218,39 @@ fn one_client_serves_many_runtimes_one_after_another() {
         });
     }
 }
+
+/// An outlives bound on the work would let these futures be spawned directly, but these functions would not compile.
+#[tokio::test(start_paused = true)]
+async fn a_plain_function_can_return_the_future_of_a_method_that_borrows() {
+    fn run<W: Future>(
+        mutex: &redsync::Mutex<redsync::Fence>,
+        work: impl FnOnce(redsync::Fence) -> W,
+    ) -> impl Future<Output = Result<W::Output, redsync::Error>> {
+        mutex.run(work)
+    }
+    fn lead(
+        election: &redsync::Election,
+        a: &u8,
+        b: &u8,
+    ) -> impl Future<Output = Result<u8, redsync::Error>> {
+        election.lead(move |_| ready(a + b))
+    }
+    fn repeat(
+        job: &redsync::Once,
+        stop: impl Future,
+    ) -> impl Future<Output = Result<(), redsync::Error>> {
+        job.repeat(stop, |_| ready(Ok::<_, String>(())))
+    }
+    let redsync = redsync::Redsync::connect("memory:").await.unwrap();
+
+    assert_eq!(
+        run(&redsync.mutex("a").fenced(), |_| ready(1))
+            .await
+            .unwrap(),
+        1
+    );
+    assert_eq!(lead(&redsync.election("b"), &1, &2).await.unwrap(), 3);
+    repeat(&redsync.once_at("c", "@daily"), ready(()))
+        .await
+        .unwrap();
+}
