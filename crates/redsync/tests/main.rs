@@ -58,6 +58,7 @@ mod go {
 }
 
 mod jobs {
+    mod billing_example;
     mod formats;
     mod full_server;
     mod histories;
