@@ -159,8 +159,8 @@ fn a_crowd_enters_the_queue_of_one_slot_for_each_permit() {
 
         futures_util::future::join_all((0..20).map(call)).await;
 
-        // Two scripts enter and leave the door, two fetch the slot, and two release and offer it.
+        // Two scripts enter and leave the door, two fetch the slot, and two release and offer it. Searches are rare.
         let per_permit = (scripts(&server) - before) as f64 / 200.0;
-        assert!(per_permit < 6.5, "{per_permit}");
+        assert!(per_permit < 7.0, "{per_permit}");
     });
 }

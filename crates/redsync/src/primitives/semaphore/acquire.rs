@@ -178,10 +178,13 @@ impl PermitAcquisition {
             let engine = &self.call.engine;
             let now = engine.clock.now();
 
-            // A call that shares another's renewal acts as if it had made that itself.
-            let is_overloaded =
-                !self.is_try && self.call.waiters.is_overloaded(&self.door.name, now);
-            let shared = self.capacity.fresh_renewal(now, is_overloaded);
+            // A waiter that shares another's renewal acts as if it had made that itself.
+            let shared = if self.is_try {
+                None
+            } else {
+                let is_overloaded = self.call.waiters.is_overloaded(&self.door.name, now);
+                self.capacity.fresh_renewal(now, is_overloaded)
+            };
             let renewing = async {
                 match shared {
                     Some(_) => Ok(()),

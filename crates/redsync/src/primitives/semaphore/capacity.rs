@@ -5,7 +5,7 @@
 //! has ended.
 //!
 //! A caller renews the lease when it arrives, and regularly while it waits. Once it has a permit, the
-//! permit's renewals include the lease. Callers of one client that arrive in quick succession share
+//! permit's renewals include the lease. Waiters of one client that arrive in quick succession share
 //! a renewal.
 
 use std::sync::Arc;

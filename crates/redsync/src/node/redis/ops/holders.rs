@@ -28,7 +28,7 @@ pub(crate) fn read_holders<'a>(
 ) -> Option<Answer<'a, Vec<Option<Holder>>>> {
     let connection = route.open_connection(names.first()?)?;
     if let [door] = names
-        && door.slot_number().is_none()
+        && !door.is_part_of_semaphore()
     {
         return Some(Box::pin(async { Ok(vec![read_door(route, door).await?]) }));
     }

@@ -161,12 +161,15 @@ impl PermitAcquisition {
             }
         };
 
+        let has_few_slots = self.slots.number() <= FEW_SLOTS;
         // A caller near its limit does not go on to the queues. Under overload, every holder of the
         // door is such a caller, and their requests would swamp the clients.
         tokio::select! {
             biased;
             () = engine.wait_for_shutdown() => Err(Error::ShutDown),
             _ = door.lost() => Ok(false),
+            // A few queues are cheap, so a search on a hung dispatcher must not keep the caller from them.
+            () = async { clock.sleep_until(began + time).await }, if has_few_slots => Ok(false),
             ended = engine.timeout_at(self.call.deadline, searching) => ended.ok_or_else(|| self.taken()),
         }
     }
