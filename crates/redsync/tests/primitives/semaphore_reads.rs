@@ -142,25 +142,3 @@ fn a_semaphore_that_was_idle_for_long_checks_its_size_again() {
         assert_eq!(acquired.unwrap_err().kind(), ErrorKind::Invalid);
     });
 }
-
-#[test]
-fn a_crowd_enters_the_queue_of_one_slot_for_each_permit() {
-    let server = RedisServer::start();
-    simulate(async |network| {
-        let semaphore = idle(&network.client(&server.url()), 3).await;
-        let call = async |_| {
-            for _ in 0..10 {
-                let permit = semaphore.acquire().await.unwrap();
-                sleep(ms(4)).await;
-                permit.release().await.unwrap();
-            }
-        };
-        let before = scripts(&server);
-
-        futures_util::future::join_all((0..20).map(call)).await;
-
-        // Two scripts enter and leave the door, two fetch the slot, and two release and offer it. Searches are rare.
-        let per_permit = (scripts(&server) - before) as f64 / 200.0;
-        assert!(per_permit < 7.0, "{per_permit}");
-    });
-}

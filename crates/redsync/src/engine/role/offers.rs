@@ -212,11 +212,6 @@ impl Offers {
         self.seems_idle.store(is_idle, Ordering::Relaxed);
     }
 
-    /// Returns true if several callers of this client wait for offers.
-    pub(crate) fn is_crowded(&self) -> bool {
-        self.inboxes.load(Ordering::Relaxed) > 1
-    }
-
     /// Offers `count` random slots for a waiter. Returns false if the dispatcher has not taken the
     /// offer.
     pub(crate) async fn search(self: Arc<Self>, count: usize) -> bool {
@@ -332,7 +327,7 @@ impl Drop for Offers {
     }
 }
 
-/// With up to this many slots, a lone waiter enters all their queues at once. That is cheap, and
+/// With up to this many slots, the door's holder enters all their queues at once. That is cheap, and
 /// a handover there takes one round trip instead of two.
 pub(crate) const FEW_SLOTS: u32 = 4;
 

@@ -37,13 +37,9 @@ impl PermitAcquisition {
 
     /// Returns how long the door's holder waits for a reservation: about as many round trips as it
     /// takes requests to enter the queues of all slots. `None` if it enters them at once, because
-    /// they are few and it waits alone, or because no reservation can come.
+    /// they are few, or because no reservation can come.
     fn time_for_offers(&self) -> Option<Duration> {
-        let mut steps = self.slots.number().saturating_sub(FEW_SLOTS).min(MAX_STEPS);
-        // The queues admit one caller at a time, whereas offers fill several slots at once.
-        if self.offers.is_crowded() {
-            steps = steps.max(self.slots.number().min(FEW_SLOTS) - 1);
-        }
+        let steps = self.slots.number().saturating_sub(FEW_SLOTS).min(MAX_STEPS);
         if steps == 0 || !self.accepts_offers() {
             return None;
         }
@@ -161,15 +157,12 @@ impl PermitAcquisition {
             }
         };
 
-        let has_few_slots = self.slots.number() <= FEW_SLOTS;
         // A caller near its limit does not go on to the queues. Under overload, every holder of the
         // door is such a caller, and their requests would swamp the clients.
         tokio::select! {
             biased;
             () = engine.wait_for_shutdown() => Err(Error::ShutDown),
             _ = door.lost() => Ok(false),
-            // A few queues are cheap, so a search on a hung dispatcher must not keep the caller from them.
-            () = async { clock.sleep_until(began + time).await }, if has_few_slots => Ok(false),
             ended = engine.timeout_at(self.call.deadline, searching) => ended.ok_or_else(|| self.taken()),
         }
     }
