@@ -3,14 +3,15 @@
 
 mod debug;
 mod messages;
+mod order_refusal;
 
 use std::error::Error as StdError;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use self::debug::debug_error;
+pub use self::order_refusal::OrderRefusal;
 use crate::events::LossReason;
-use crate::jobs::OrderRefusal;
 use crate::node::{Applied, FaultKind, Holder, InvalidUrl, NodeFault, Remedy};
 use crate::protocol::{InvalidOption, LockName, Quorum};
 

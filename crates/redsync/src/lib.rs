@@ -162,10 +162,8 @@ mod admin;
 
 use redsync_proto as protocol;
 
-pub use self::error::{Error, ErrorKind, Lost, NodeError, Operation};
-pub use self::jobs::{
-    Begun, Guess, JobCall, JobFile, JobMemory, Locked, Once, OrderRefusal, Ordered, Turn,
-};
+pub use self::error::{Error, ErrorKind, Lost, NodeError, Operation, OrderRefusal};
+pub use self::jobs::{Begun, Guess, JobCall, JobFile, JobMemory, Locked, Once, Ordered, Turn};
 pub use self::lock::fence_check::{FenceCheck, StaleFence};
 pub use self::lock::fenced::MaybeFence;
 pub use self::lock::guard::Guard;

@@ -35,7 +35,7 @@ mod schedule;
 mod serialize;
 mod store;
 
-pub use self::control::{OrderRefusal, Ordered};
+pub use self::control::Ordered;
 pub use self::job::{Job, JobAttempt, JobOutcome, JobState};
 pub use self::job_file::JobFile;
 pub use self::local_record::JobMemory;
