@@ -354,7 +354,7 @@ fn a_text_with_a_pipe_stops_and_prints_as_under_sh() {
         "echo -n 'a\\tb' {c,d} | cat",
         "set -e; x=$(false; echo on); echo $x | cat",
         "readonly end=5 text=6; echo a | cat",
-        r"echo 'C:\users\x41\Eve \\x \u00e9' | cat",
+        r"PATH=/none; echo 'C:\users\x41\Eve \\x \u00e9' | /bin/cat",
     ];
     for (name, text) in ["a", "b", "c", "d", "e"].into_iter().zip(texts) {
         let plain = machine.redsync(["run", name, "-c", text]);
