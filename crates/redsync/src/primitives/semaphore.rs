@@ -9,6 +9,7 @@
 mod acquire;
 mod capacity;
 
+use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 
@@ -47,7 +48,7 @@ use crate::redsync::Redsync;
 /// directory or an account.
 ///
 /// **The same number everywhere.** All callers must give the same number of slots. The nodes keep
-/// it for as long as there are permits, and for one expiry more. Until then, a caller with another
+/// it for as long as there are permits, and for about one expiry more. Until then, a caller with another
 /// number gets an [`Error::InvalidOption`] that names both numbers.
 ///
 /// **Order.** Callers get permits in the order of arrival. One that wants several at once keeps
@@ -65,7 +66,7 @@ use crate::redsync::Redsync;
 /// for a [`Mutex`]. While someone holds such a mutex, new callers wait even though slots are free,
 /// and only a try still gets a slot. The mutex does not exclude callers that already have a permit,
 /// and `redsync status` shows its holder as a waiter.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Semaphore<F = ()> {
     /// The lock of the semaphore's own name, with the options for its slots.
     pub(crate) mutex: Mutex<F>,
@@ -74,6 +75,15 @@ pub struct Semaphore<F = ()> {
     caller: Option<Caller>,
     /// Keeps what the client knows of this semaphore from one call to the next.
     offers: Arc<AssertUnwindSafe<OnceLock<Arc<Offers>>>>,
+}
+
+impl<F: fmt::Debug> fmt::Debug for Semaphore<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Semaphore")
+            .field("mutex", &self.mutex)
+            .field("slots", &self.slots)
+            .finish_non_exhaustive()
+    }
 }
 
 /// # Semaphores

@@ -2,7 +2,7 @@
 
 use redsync::{ErrorKind, Permit, Redsync, Semaphore};
 use redsync_testkit::{Front, RedisServer, ms, secs, servers};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::support::network::simulate;
 use crate::support::{DEADLINE, client_for, connect_to};
@@ -89,7 +89,7 @@ async fn idle(redsync: &Redsync, slots: u32) -> Semaphore {
     let semaphore = redsync.semaphore("pool", slots).expiry(secs(600));
     for _ in 0..2 {
         semaphore.acquire().await.unwrap().release().await.unwrap();
-        sleep(ms(50)).await;
+        sleep(ms(10)).await;
     }
     semaphore
 }
@@ -128,17 +128,49 @@ fn a_caller_of_an_idle_semaphore_does_not_pass_one_that_is_at_the_door() {
 }
 
 #[test]
-fn a_semaphore_that_was_idle_for_long_checks_its_size_again() {
+fn a_caller_checks_the_size_again_after_50_ms() {
     let server = RedisServer::start();
     simulate(async |network| {
         let semaphore = idle(&network.client(&server.url()), 3).await;
-        // Half of the drift allowance is 3 s.
-        sleep(secs(4)).await;
+        sleep(ms(50)).await;
         server.command(&["DEL", "{pool}:redsync:slots"]);
         let _larger = idle(&network.client(&server.url()), 4).await;
 
         let acquired = semaphore.acquire().await;
 
         assert_eq!(acquired.unwrap_err().kind(), ErrorKind::Invalid);
+    });
+}
+
+#[test]
+fn a_caller_does_not_find_the_door_taken_by_its_own_last_call() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let redsync = network.client(&server.url());
+        let semaphore = redsync.semaphore("pool", 1).expiry(secs(600));
+        drop(semaphore.acquire().await.unwrap());
+
+        let began = Instant::now();
+        for _ in 0..10 {
+            drop(semaphore.acquire().await.unwrap());
+        }
+
+        // A round trip takes 2 ms.
+        assert!(began.elapsed() < ms(30), "{:?}", began.elapsed());
+    });
+}
+
+#[test]
+fn a_handle_takes_the_door_again_after_its_capacity_lease_has_ended() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        let semaphore = idle(&network.client(&server.url()), SLOTS).await;
+        sleep(secs(601)).await;
+        let before = scripts(&server);
+
+        let _permit = semaphore.acquire().await.unwrap();
+        sleep(ms(50)).await;
+
+        assert_eq!(scripts(&server) - before, 2);
     });
 }

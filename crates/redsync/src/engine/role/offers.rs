@@ -32,7 +32,8 @@ pub(crate) struct Offers {
     pub(crate) capacity: LockName,
     /// The name of each slot, from its first use on.
     slot_names: Box<[OnceLock<LockName>]>,
-    created: Instant,
+    /// When the client began to collect the candidates.
+    known_since: Ordered<Instant>,
     /// One for each node. `None` until the node has answered or failed.
     candidates: Ordered<Vec<Option<Candidate>>>,
     /// Wakes the searches that wait for a candidate.
@@ -80,7 +81,7 @@ impl Offers {
             slots,
             capacity,
             slot_names: (0..slots.number()).map(|_| OnceLock::new()).collect(),
-            created: waiters.engine.clock.now(),
+            known_since: Ordered::new(waiters.engine.clock.now()),
             candidates: Ordered::new(vec![None; waiters.engine.nodes.len()]),
             candidate_added: Notify::new(),
             full_search: tokio::sync::Mutex::default(),
@@ -92,6 +93,20 @@ impl Offers {
         });
         all.insert(key, Arc::downgrade(&offers));
         Ok(offers)
+    }
+
+    /// Forgets what the client has known of the semaphore if its last renewal of the capacity lease has ended. The
+    /// nodes may have new epochs since.
+    pub(crate) fn forget_if_outdated(&self, now: Instant) {
+        let has_ended =
+            |(sent, expiry): &mut (Instant, Expiry)| *sent + expiry.as_duration() <= now;
+        if self.last_renewal.lock().take_if(has_ended).is_none() {
+            return;
+        }
+        self.candidates.lock().fill(None);
+        *self.known_since.lock() = now;
+        self.seems_full.store(false, Ordering::Relaxed);
+        self.set_idle(false);
     }
 
     /// Returns the name of a slot, whose `number` must be below the number of slots.
@@ -217,7 +232,8 @@ impl Offers {
     pub(crate) async fn search(self: Arc<Self>, count: usize) -> bool {
         // The best candidate may be the last to answer.
         let engine = &self.waiters.engine;
-        let end = self.created + self.time_step() * PATIENCE_STEPS;
+        let known_since = *self.known_since.lock();
+        let end = known_since + self.time_step() * PATIENCE_STEPS;
         loop {
             // Created before the check, so that it misses no candidate.
             let added = self.candidate_added.notified();

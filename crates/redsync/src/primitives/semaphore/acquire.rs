@@ -26,7 +26,7 @@ use crate::engine::role::Role;
 use crate::engine::role::offers::Offers;
 use crate::engine::settings::Settings;
 use crate::error::{Error, ErrorKind, Operation};
-use crate::lock::acquire::{Acquiring, SplitVote, try_once};
+use crate::lock::acquire::{Acquiring, SplitVote, try_once, wait_for_releases};
 use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
 use crate::lock::mutex::Mutex;
@@ -101,6 +101,7 @@ impl PermitAcquisition {
         door.chosen_expiry = slot.expiry();
 
         let offers = Offers::of(&call.waiters, &slot.name, slots)?;
+        offers.forget_if_outdated(call.began);
         let capacity = CapacityLease::new(&slot, &offers, slots)?;
         slot.role = Role::Slot {
             call: Arc::clone(&call.unfinished),
@@ -313,6 +314,7 @@ impl PermitAcquisition {
             return Ok(None);
         }
 
+        wait_for_releases(&self.call.engine, &self.door, self.call.deadline).await;
         let door = vec![self.door.name.clone()];
         let (door, (held, failure)) = tokio::join!(
             self.call.engine.read_states(door, timeout),

@@ -83,16 +83,19 @@ impl CapacityLease {
 
     /// Returns the time of another call's renewal, if this call can skip its own.
     ///
-    /// Usually that renewal must outlast a permit that is granted at once. Under overload, most waiters give up, and
-    /// a renewal for each would take the processor from those that are served. It then only has to last until
-    /// this call or its permit renews the lease.
+    /// That renewal must last until this call or its permit renews the lease. Usually it is only a moment old,
+    /// because the nodes may have lost it since. But under overload, most waiters give up, and a renewal for each
+    /// would take the processor from those that are served.
     pub(super) fn fresh_renewal(&self, now: Instant, is_overloaded: bool) -> Option<Instant> {
         let options = &self.settings.options;
-        let will_renew = options.renew && options.max_hold.is_none();
-        let max_age = if is_overloaded && will_renew {
+        if !options.renew || options.max_hold.is_some() {
+            return None;
+        }
+        let max_age = if is_overloaded {
             self.settings.expiry() / 8
         } else {
-            self.drift / 2
+            // It then still outlasts a permit that is granted at once.
+            MAX_SHARED_AGE.min(self.drift / 2)
         };
 
         let (sent, expiry) = self.offers.last_renewal()?;
@@ -182,3 +185,6 @@ impl CapacityLease {
         ))
     }
 }
+
+/// How old a renewal may be that a call shares without overload.
+const MAX_SHARED_AGE: Duration = Duration::from_millis(50);
