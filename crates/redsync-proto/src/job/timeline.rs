@@ -425,6 +425,16 @@ impl Timeline {
         let Some(record) = self.history.record().map(|record| record.scheduled) else {
             return false;
         };
+        // After an edit of the schedule, the last run may be for an earlier time than the attempts before it.
+        if let (Some(success), Some(failure)) = (&self.history.success, self.history.open_failure())
+            && success.scheduled == record
+            && record.schedule != failure.scheduled.schedule
+            && self.history.now.as_secs() < record.until
+            && success.holder.since() > failure.holder.since()
+        {
+            return true;
+        }
+
         let time = match self.current() {
             Some(current) if self.is_expected(current) || record.covers(current) => current,
             // The job was taken off the list, or its new schedule has not had a time yet.
@@ -505,6 +515,7 @@ impl Timeline {
     /// | --- | --- | --- |
     /// | that it has succeeded | `time` | recorded |
     /// | that it has started at most once, or was called off | `time` | unknown |
+    /// | that an earlier schedule's run has not succeeded | `time` | unknown |
     /// | that its call was refused as in doubt | the previous time | unknown |
     /// | only that it was to run, at most once | the previous time | unknown |
     /// | only that it was to run | the previous time | due |
@@ -543,7 +554,10 @@ impl Timeline {
             since: due.min(listed_due).min(time.time),
             noticed: millis(history.now).max(time.time * 1_000),
         });
-        if has_run || self.order.calls_off(time) {
+        // After an edit of the schedule, the job may be behind although `time` was never expected.
+        let was_behind =
+            seen == Some(Status::Skipped) && due <= time.time && history.baseline().is_none();
+        if has_run || was_behind || self.order.calls_off(time) {
             return register(time, unknown);
         }
 

@@ -4,7 +4,7 @@
 //! call late, the schedule is edited, the nodes lose their data, and an operator gives orders, also in the middle of a run. Each
 //! step begins with the job's state and ends with a check of all that was said.
 //!
-//! `REDSYNC_JOB_STATEMENTS` sets the number of seeds, and `REDSYNC_SEED` the first one.
+//! `REDSYNC_JOB_STATEMENTS` sets the number of seeds, and `REDSYNC_SEED` the first one, which is 0 by default.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -24,16 +24,19 @@ use tokio::time::sleep;
 use crate::support::calendar::{Calendar, START, flush};
 use crate::support::jobs::{DueGauge, Memory};
 use crate::support::scripted::{Kind, Scripted};
-use crate::support::seed::seed;
+
+/// Seeds whose histories have a rare order of edits, skips and flushes.
+const RARE_SEEDS: [u64; 4] = [369, 379, 1117, 1984];
 
 #[tokio::test(start_paused = true)]
 async fn what_is_said_about_a_job_is_what_it_does() {
-    let count = std::env::var("REDSYNC_JOB_STATEMENTS").map_or(6, |count| count.parse().unwrap());
-    let (first, _) = seed();
+    let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
+    let first: u64 = number("REDSYNC_SEED", 0);
+    let seeds = (first..first + number("REDSYNC_JOB_STATEMENTS", 6)).chain(RARE_SEEDS);
 
     // For each rule: how often it was broken, and the first time.
     let mut broken: BTreeMap<&str, (usize, String)> = BTreeMap::new();
-    for seed in first..first + count {
+    for seed in seeds {
         let mut history = History::new(seed);
         Box::pin(history.play()).await;
         for (rule, steps) in history.broken {
@@ -97,6 +100,10 @@ struct Facts {
     restarted: u64,
     /// True once the nodes have lost their data.
     has_lost_data: bool,
+    /// True if they have lost it since the last skip.
+    has_lost_skip: bool,
+    /// True once the schedule was edited.
+    was_edited: bool,
     /// What the list or an order has last named as the next run.
     next: Option<u64>,
 }
@@ -296,7 +303,7 @@ impl History {
         let (now, skipped) = (self.now(), self.skipped());
         let facts = &mut self.facts;
         facts.hidden_until = (facts.hidden_until.max(now)).max(facts.paused_until.max(skipped));
-        (facts.next, facts.has_lost_data) = (None, true);
+        (facts.next, facts.has_lost_data, facts.has_lost_skip) = (None, true, true);
 
         let before = self.starts();
         self.settle(None).await;
@@ -314,6 +321,7 @@ impl History {
             let called_off = self.facts.paused_until.max(self.skipped());
             self.facts.hidden_until = self.following(called_off.max(self.now()));
             (self.facts.next, self.facts.retried) = (None, None);
+            self.facts.was_edited = true;
         }
         if self.following(self.now()) < self.now() + 2 * SETTLE {
             sleep(secs(self.following(self.now()) - self.now() + 1)).await;
@@ -351,10 +359,12 @@ impl History {
         }
 
         let gauges: Vec<u64> = self.loops.iter().map(|it| it.gauge.value()).collect();
-        // A loop knows for how long the job had failed before the nodes lost that.
-        let agrees = |gauge: &u64| match self.facts.has_lost_data {
-            true => is_healthy == (*gauge > now),
-            false => *gauge == job.due.as_secs(),
+        // While the job is behind, a gauge stays. The list may name a later time after a data loss or an edit.
+        let may_be_older = !is_healthy && (self.facts.has_lost_data || self.facts.was_edited);
+        let agrees = |gauge: &u64| match (may_be_older, self.facts.has_lost_data) {
+            (true, _) => *gauge <= now,
+            (false, true) => *gauge > now,
+            (false, false) => *gauge == job.due.as_secs(),
         };
         // A loop takes up to a minute to see that a pause has ended.
         let is_fresh = !(now - 62..=now).contains(&self.facts.paused_until);
@@ -433,7 +443,8 @@ impl History {
                 let time = ordered.scheduled.unwrap().as_secs();
                 let is_listed = |it: &&'static str| Some(*it) == listed.as_deref();
                 let schedule = self.schedules.into_iter().find(is_listed);
-                if time >= skipped {
+                // A later skip stays, unless the nodes have lost it. The answer then names that time as the next.
+                if std::mem::take(&mut facts.has_lost_skip) || time >= skipped {
                     facts.skip = Some(Skip {
                         given: now,
                         time,
