@@ -430,7 +430,10 @@ impl Timeline {
             && success.scheduled == record
             && record.schedule != failure.scheduled.schedule
             && self.history.now.as_secs() < record.until
-            && success.holder.since() > failure.holder.since()
+            && self.current() == Some(failure.scheduled)
+            && let (Some(succeeded), Some(failed)) =
+                (success.holder.since(), failure.holder.since())
+            && succeeded > failed
         {
             return true;
         }

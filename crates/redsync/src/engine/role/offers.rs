@@ -34,6 +34,8 @@ pub(crate) struct Offers {
     slot_names: Box<[OnceLock<LockName>]>,
     /// When the client began to collect the candidates.
     known_since: Ordered<Instant>,
+    /// Until when this client's calls and permits have asked the nodes to keep the capacity lease.
+    used_until: Ordered<Option<Instant>>,
     /// One for each node. `None` until the node has answered or failed.
     candidates: Ordered<Vec<Option<Candidate>>>,
     /// Wakes the searches that wait for a candidate.
@@ -82,6 +84,7 @@ impl Offers {
             capacity,
             slot_names: (0..slots.number()).map(|_| OnceLock::new()).collect(),
             known_since: Ordered::new(waiters.engine.clock.now()),
+            used_until: Ordered::default(),
             candidates: Ordered::new(vec![None; waiters.engine.nodes.len()]),
             candidate_added: Notify::new(),
             full_search: tokio::sync::Mutex::default(),
@@ -95,12 +98,22 @@ impl Offers {
         Ok(offers)
     }
 
-    /// Forgets what the client has known of the semaphore if its last renewal of the capacity lease has ended. The
-    /// nodes may have new epochs since.
+    /// Records that the client has asked to keep the capacity lease for `expiry`.
+    pub(super) fn record_use(&self, expiry: Expiry) {
+        let until = self.waiters.engine.clock.now() + expiry.as_duration();
+        let mut known = self.used_until.lock();
+        *known = Some(until).max(*known);
+    }
+
+    /// Forgets what the client has known of the semaphore if it has let the capacity lease end. The nodes may have
+    /// new epochs since.
     pub(crate) fn forget_if_outdated(&self, now: Instant) {
-        let has_ended =
-            |(sent, expiry): &mut (Instant, Expiry)| *sent + expiry.as_duration() <= now;
-        if self.last_renewal.lock().take_if(has_ended).is_none() {
+        if self
+            .used_until
+            .lock()
+            .take_if(|until| *until <= now)
+            .is_none()
+        {
             return;
         }
         self.candidates.lock().fill(None);
@@ -149,6 +162,7 @@ impl Offers {
     /// Records that a majority has renewed the capacity lease. `sent` is when the request was sent.
     pub(crate) fn record_renewal(&self, sent: Instant, expiry: Expiry) {
         *self.last_renewal.lock() = Some((sent, expiry));
+        self.record_use(expiry);
     }
 
     /// Returns until when that renewal lasts.

@@ -309,12 +309,12 @@ impl PermitAcquisition {
     /// Attempts a slot, and keeps it if nobody is at the door. Reading the door takes one request, whereas taking
     /// and releasing it takes two. But a miss costs a round trip, so this is only for a semaphore that seems idle.
     async fn take_if_door_is_free(&self) -> Result<Option<Guards>, Error> {
+        wait_for_releases(&self.call.engine, &self.door, self.call.deadline).await;
         let timeout = self.door.timeout();
         if self.call.time_left() <= timeout {
             return Ok(None);
         }
 
-        wait_for_releases(&self.call.engine, &self.door, self.call.deadline).await;
         let door = vec![self.door.name.clone()];
         let (door, (held, failure)) = tokio::join!(
             self.call.engine.read_states(door, timeout),
