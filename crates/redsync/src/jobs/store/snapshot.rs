@@ -100,7 +100,7 @@ impl JobStore {
         let stored = StoredOrder::merged(orders);
         let mut history = History {
             now,
-            holder: self.holder(locks.clone()),
+            holder: self.holder(locks.clone().map(|look| look.holder.as_ref()).collect()),
             records: (records.filter_map(|look| Entry::parse(look.holder.clone()?))).collect(),
             registration: latest(EntryKind::Registration),
             start: latest(EntryKind::Start),
@@ -129,8 +129,8 @@ impl JobStore {
         Ok(())
     }
 
-    fn holder<'a>(&self, locks: impl Iterator<Item = &'a Look>) -> Option<Holder> {
-        let holders: Vec<_> = locks.map(|look| look.holder.as_ref()).collect();
+    /// Returns the holder of the job's lock, from that of each node.
+    fn holder(&self, holders: Vec<Option<&Holder>>) -> Option<Holder> {
         match LockState::from_answers(self.engine.quorum, &holders) {
             LockState::Held(holder) => Some(holder),
             LockState::Free => None,
