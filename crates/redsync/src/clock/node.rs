@@ -74,6 +74,16 @@ impl TimerInstant {
     pub(crate) fn checked_sub(self, duration: Duration) -> Option<Self> {
         self.0.checked_sub(duration).map(Self)
     }
+
+    /// Stops at the earliest instant that this machine can represent.
+    pub(crate) fn saturating_sub(self, duration: Duration) -> Self {
+        self.checked_sub(duration).unwrap_or_else(|| {
+            let steps = (0..40).rev().map(|power| Duration::from_secs(1 << power));
+            steps.fold(self, |instant, step| {
+                instant.checked_sub(step).unwrap_or(instant)
+            })
+        })
+    }
 }
 
 /// The origin lies a century back, because a server may have started long before this machine.

@@ -93,7 +93,7 @@ impl EpochStart {
 
         // The reply took some time, so the marker is at least this old.
         let age = Duration::from_micros(u64::try_from(*micros).ok()?);
-        let at = now.checked_sub(age).unwrap_or_else(|| earliest(now));
+        let at = now.saturating_sub(age);
         let named = parse_incarnation(text);
         Some(Self {
             text: text.clone(),
@@ -648,15 +648,6 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// The code of the script's error if the server lacks what it needs.
 const UNGUARDED: &str = "UNGUARDED";
-
-/// Returns the earliest instant that this machine can represent, for a server that has been up for
-/// longer.
-fn earliest(now: TimerInstant) -> TimerInstant {
-    let reachable = (0..40).rev().map(|power| Duration::from_secs(1 << power));
-    reachable.fold(now, |instant, step| {
-        instant.checked_sub(step).unwrap_or(instant)
-    })
-}
 
 #[cfg(test)]
 mod tests {
