@@ -3,7 +3,7 @@
 //!
 //! ```sh
 //! cargo run --example billing --features schedule,serde                       # in memory
-//! cargo run --example billing --features schedule,serde -- redis://10.0.0.1   # on a server
+//! cargo run --example billing --features schedule,serde -- redis://127.0.0.1  # on a server
 //! ```
 
 use std::process::ExitCode;

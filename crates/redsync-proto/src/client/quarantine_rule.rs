@@ -107,7 +107,7 @@ impl QuarantineMode {
         }
     }
 
-    /// Returns true if nobody has asked for the quarantine.
+    /// Returns true if the quarantine applies by default, and not because the restart guard is on.
     pub const fn is_default(self) -> bool {
         matches!(self, Self::Default | Self::Unattended)
     }

@@ -183,7 +183,7 @@ impl ServerTracker {
         })
     }
 
-    /// Stores the server's count of flushes. Returns true if it includes a flush that the client was not told of.
+    /// Stores the server's count of flushes. Returns true if the client has missed the announcement of a flush.
     fn update_flush_count(&mut self, facts: &ServerFacts, announces_flushes: bool) -> bool {
         let known = self.known_flushes.take();
         if announces_flushes {

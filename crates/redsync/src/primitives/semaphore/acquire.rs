@@ -306,8 +306,9 @@ impl PermitAcquisition {
         }
     }
 
-    /// Attempts a slot, and keeps it if nobody is at the door. Reading the door takes one request, whereas taking
-    /// and releasing it takes two. But a miss costs a round trip, so this is only for a semaphore that seems idle.
+    /// Acquires a slot, and keeps it if no other caller holds the door lock. Reading that lock takes one request,
+    /// whereas acquiring and releasing it takes two. A failure costs an extra round trip, so this is only for a
+    /// semaphore that seems idle.
     async fn take_if_door_is_free(&self) -> Result<Option<Guards>, Error> {
         wait_for_releases(&self.call.engine, &self.door, self.call.deadline).await;
         let timeout = self.door.timeout();

@@ -42,7 +42,7 @@ struct State {
     used_server: Option<LocalServer>,
     /// The clients that have no such socket yet.
     without_socket: Vec<Weak<Presence>>,
-    /// The tracker's primary, if it counts as the first at its address although nobody has checked that.
+    /// The primary, while it counts as the first at its address without a check of the presence sockets.
     unchecked_first: Option<LocalServer>,
     /// The clients that restore leases, each with its index for this node.
     watchers: Vec<(Weak<dyn Watcher>, usize)>,
