@@ -118,7 +118,7 @@ fn a_user_who_may_not_read_the_order_runs_the_job_and_is_told() {
     let call = once(&machine, &["--node", &url], "job", "echo ran");
 
     call.stdout_is("ran\n");
-    call.stderr_has("may not read its orders");
+    call.stderr_has("may not read the keys that say so");
     machine
         .redsync(["jobs", "--check", "--node", &url, "job"])
         .exits(0);

@@ -90,7 +90,7 @@ fn describe(action: Action, name: &str, ordered: &Ordered) -> String {
 
     let mut parts = vec![match (action, &pause) {
         _ if ordered.next.is_none() => {
-            format!("the order is stored, in case a machine remembers a job {name}")
+            format!("the change is stored, in case a machine remembers a job {name}")
         }
         (Action::Retry, _) if ordered.is_due && ordered.scheduled.is_none() => {
             format!("job {name} is due")

@@ -107,7 +107,7 @@ impl Node for WatchedNode {
                     "detour" => format!(
                         "lock {name:?} was granted by another server, because the name of {node} leads to two primaries"
                     ),
-                    _ => format!("put lock {name:?} back, which {node} had lost in a {cause}"),
+                    _ => format!("restored lock {name:?}, which {node} had lost in a {cause}"),
                 };
                 self.report.note("put_back", &message);
             }

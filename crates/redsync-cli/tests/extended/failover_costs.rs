@@ -44,7 +44,7 @@ fn doctor_explains_the_options_under_sentinel() {
 
     let unguarded = doctor("?failover=off");
     unguarded.stdout_has("remove failover=off");
-    unguarded.stdout_has("would not pause new locks");
+    unguarded.stdout_has("would not block new locks");
     let (one, all) = (doctor("?replicas=1"), doctor("?replicas=2"));
     one.stdout_lacks("needs every replica");
     all.stdout_has("note: replicas=2 needs every replica");

@@ -227,7 +227,7 @@ impl Error {
                 write_fix(f, "list each server once")
             }
             Self::Runtime { reason } => write!(f, "no runtime: {reason}"),
-            Self::OrderRefused(refusal) => write!(f, "the order was refused: {refusal}"),
+            Self::OrderRefused(refusal) => write!(f, "the job was not changed: {refusal}"),
         }
     }
 }

@@ -59,7 +59,7 @@ pub struct Ordered {
 impl fmt::Display for Ordered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.next {
-            None => f.write_str("the order is stored, but the nodes do not know the job")?,
+            None => f.write_str("the change is stored, but the nodes do not know the job")?,
             Some(_) if self.is_due => f.write_str("the job is due")?,
             Some(next) => write!(f, "the job runs next at Unix time {}", next.as_secs())?,
         }
@@ -68,7 +68,7 @@ impl fmt::Display for Ordered {
         }
 
         for (words, time) in [
-            ("the order concerns its run for", self.scheduled),
+            ("the change concerns its run for", self.scheduled),
             ("it is paused until", self.paused_until),
             ("it is no longer paused until", self.ended_pause),
             ("it no longer skips its run for", self.ended_skip),

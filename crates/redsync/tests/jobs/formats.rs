@@ -47,11 +47,11 @@ async fn a_skip_says_its_reason() {
     client.skip_job("job").await.unwrap().unwrap();
     assert_eq!(
         reason(&job).await,
-        "the job has run on web-1, and its next run is called off"
+        "the job has run on web-1, and its next run is skipped"
     );
 
     calendar.at(HOUR as f64).await;
-    assert_eq!(reason(&job).await, "an operator has called this run off");
+    assert_eq!(reason(&job).await, "an operator has asked to skip this run");
 
     client
         .pause_job("job", secs(3 * HOUR))
@@ -82,7 +82,7 @@ async fn an_order_says_what_follows_from_it() {
     assert_eq!(
         skipped.to_string(),
         format!(
-            "the job runs next at Unix time {second}; the order concerns its run for Unix time {first}"
+            "the job runs next at Unix time {second}; the change concerns its run for Unix time {first}"
         )
     );
     assert_eq!(

@@ -103,7 +103,7 @@ async fn a_refusal_converts_into_an_error_that_keeps_its_reason() {
     assert_eq!(error.kind().to_string(), "order_refused");
     assert_eq!(
         format!("{error:?}"),
-        "OrderRefused(the order was refused: there is no such job)"
+        "OrderRefused(the job was not changed: there is no such job)"
     );
 }
 

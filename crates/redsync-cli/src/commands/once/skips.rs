@@ -61,7 +61,7 @@ impl Skips<'_> {
         let remembered = |kind, what: &str| {
             let resume = command_for(Action::Resume, client, name);
             let why = format!(
-                "this machine remembers that {what}; the nodes have lost that order, so other machines may run the job; to end it, run {resume}"
+                "this machine remembers that {what}; the nodes have lost that pause, so other machines may run the job; to end it, run {resume}"
             );
             skipped(kind, why).doubtful()
         };
@@ -78,7 +78,7 @@ impl Skips<'_> {
                 let way_out = if has_read_orders {
                     format!("after {retry}, or now with --unknown run")
                 } else {
-                    "now with --unknown run; a retry does not help, because this user may not read the job's orders".to_owned()
+                    "now with --unknown run; a retry does not help, because this user may not read the key that stores it".to_owned()
                 };
                 let why = format!(
                     "this machine remembers its run, which the nodes seem to have lost; it is due again in {}, or {way_out}",
@@ -111,12 +111,13 @@ impl Skips<'_> {
             }
             SkipReason::CalledOff { is_remembered, .. } => match is_remembered {
                 true => {
-                    let why = "this machine remembers an order to skip this run, which the nodes have lost";
+                    let why =
+                        "this machine remembers a skip of this run, which the nodes have lost";
                     skipped("called_off", why.to_owned()).doubtful()
                 }
                 false => skipped(
                     "called_off",
-                    "an operator has called this run off".to_owned(),
+                    "an operator has asked to skip this run".to_owned(),
                 ),
             },
             SkipReason::NotItsDay { due_in, .. } => {
@@ -152,7 +153,7 @@ impl Skips<'_> {
         let (when, due_in) = (holder::when(&last.holder), in_words(last.due_in));
         let retry = command_for(Action::Retry, client, &args.run.name);
         let next = match last.is_next_called_off {
-            true => "an operator has called off its next run".to_owned(),
+            true => "an operator has skipped its next run".to_owned(),
             false => format!("it is due again in {due_in}"),
         };
 

@@ -181,7 +181,9 @@ fn a_cluster_gets_a_new_shard() {
     let advice = operator.redsync(["doctor", "-v"]);
     let first = numbers_after("should first get slot ", &advice)[0];
     cluster.move_slot(first, new);
-    assert!(operator.redsync(["doctor", "-v"]).stdout.contains("pauses"));
+    operator
+        .redsync(["doctor", "-v"])
+        .stdout_has("is in quarantine");
     let settled = await_end_of_pause(&operator);
     let markers = numbers_after("its marker in slot ", &settled);
     assert!(markers.contains(&first), "{settled}");

@@ -72,7 +72,7 @@ impl fmt::Display for SkipReason {
                     f.write_str(" under another schedule")?;
                 }
                 if last.is_next_called_off {
-                    f.write_str(", and its next run is called off")
+                    f.write_str(", and its next run is skipped")
                 } else {
                     write!(f, ", and is due again within {}", in_words(last.due_in))
                 }
@@ -88,7 +88,7 @@ impl fmt::Display for SkipReason {
                 clean(by.as_deref().unwrap_or("an operator"), usize::MAX),
                 until.as_secs()
             ),
-            Self::CalledOff { .. } => f.write_str("an operator has called this run off"),
+            Self::CalledOff { .. } => f.write_str("an operator has asked to skip this run"),
             Self::InDoubt => f.write_str("the nodes cannot say whether the job has run"),
             Self::NotItsDay { due_in } => {
                 write!(

@@ -141,7 +141,7 @@ pub(super) async fn unguarded_failover(
         "it has replicas: if one takes over this address, it may grant a lock that is still held"
     };
     let fix = if can_be_guarded && route.follows_primary() {
-        "to prevent that, remove failover=off from the URL; new locks then pause after a failover"
+        "to prevent that, remove failover=off from the URL; a failover then blocks new locks for a while"
     } else if can_be_guarded && route.failover() == Failover::Off {
         "if a provider or a proxy moves this address, replace failover=off with failover=on; under Sentinel, write redis+sentinel:// without it"
     } else if can_be_guarded {
@@ -210,7 +210,7 @@ pub(super) fn forgotten_jobs(info: &str, fsync: &str) -> Option<Finding> {
 
     let message = format!(
         "{event} can erase the records of jobs, so a job may run again ({setting}); new locks \
-         pause until the forgotten ones have expired"
+         wait until the forgotten ones have expired"
     );
     Some(Finding::new(Severity::Note, "forgets_jobs", message).with_fix(fix))
 }

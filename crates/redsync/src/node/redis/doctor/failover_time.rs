@@ -234,7 +234,7 @@ fn check_expiry(
             text += &format!(" and --max-expiry {expiry:?}");
             if has_quarantine {
                 let pause = in_words(quarantine_length(cut_off, expiry));
-                text += &format!(", which makes a failover pause new locks for {pause}");
+                text += &format!(", which makes a failover block new locks for {pause}");
             }
         }
         text
@@ -324,13 +324,13 @@ mod tests {
         );
         assert_eq!(
             found(Detector::Cluster, 5, 6, 8).unwrap(),
-            "use --expiry 30s and --max-expiry 30s, which makes a failover pause new locks for 36 s; \
+            "use --expiry 30s and --max-expiry 30s, which makes a failover block new locks for 36 s; \
              or tune it; then use --expiry 10s (redsync explain cluster)"
         );
         assert_eq!(
             found(Detector::Sentinels, 1, 3, 8).as_deref(),
             Some(
-                "use --expiry 13s and --max-expiry 13s, which makes a failover pause new locks for 16 s"
+                "use --expiry 13s and --max-expiry 13s, which makes a failover block new locks for 16 s"
             )
         );
     }

@@ -20,7 +20,7 @@ pub(super) fn silent_address(route: &Route) -> Option<Finding> {
     let address = route.single()?.known_info()?.silent_address?;
     let message = format!(
         "its address {address} accepts connections but does not answer, so new clients use another \
-         one, after a pause as for a restart"
+         one, after a quarantine as for a restart"
     );
     let finding = Finding::new(Severity::Warning, "silent_address", message);
     Some(finding.with_fix("repair what listens there, or take that address out of the name"))

@@ -32,7 +32,7 @@ pub(super) fn marker_notes(route: &Route, max_expiry: Expiry) -> Vec<Finding> {
         let state = match uptime.map(|uptime| withheld(uptime, max_expiry)) {
             Some(None) => "grants locks".to_owned(),
             Some(Some(withheld)) if let Some(wait) = withheld.wait => {
-                format!("pauses new locks for another {}", in_words(wait))
+                format!("is in quarantine for another {}", in_words(wait))
             }
             _ => "does not show it".to_owned(),
         };

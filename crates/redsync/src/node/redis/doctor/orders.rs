@@ -32,7 +32,7 @@ pub(super) async fn denied_orders(route: &Route, own: &LockName) -> Option<Findi
 
     let (user, subject) = (route.account().acl_user(), route.account().subject());
     let message = format!(
-        "{subject} may not read the orders of job {}, so no pause or skip stops its calls",
+        "{subject} may not read the pauses and skips of job {}, so none of them stops its calls",
         quoted(&job)
     );
     let keys = for_shell(&format!("~{job}{}*", Period::INFIX));

@@ -169,7 +169,7 @@ impl PrimaryEpoch {
         match Shards::from_replies(&replies) {
             // SAFETY RULE (protocol §10): the marker says nothing about other shards.
             Shards::Several => Err(unguarded(
-                "this is a proxy with several shards, and the guard sees only one of them",
+                "this is a proxy with several shards, and the failover guard sees only one of them",
                 None,
             )),
             Shards::Unsettled => Err(shards::first_failure(replies)
