@@ -4,7 +4,7 @@
 use alloc::format;
 use alloc::string::String;
 
-/// A change to the servers that has a procedure in the manual.
+/// A change to the servers that has a procedure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Topic {
     /// Writing every change to disk.
@@ -19,17 +19,26 @@ pub enum Topic {
     Cluster,
     /// Making any change last.
     Settings,
+    /// Adding, removing or moving a node.
+    Nodes,
+    /// Failing over, restarting and backing up by hand.
+    Maintenance,
+    /// Moving the hash slots of a cluster.
+    Resharding,
 }
 
 impl Topic {
     /// All topics, in the order in which the command lists them.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 9] = [
         Self::Persistence,
         Self::Eviction,
         Self::Replicas,
         Self::Sentinels,
         Self::Cluster,
         Self::Settings,
+        Self::Nodes,
+        Self::Maintenance,
+        Self::Resharding,
     ];
 
     /// Returns the argument of `redsync explain`.
@@ -41,6 +50,9 @@ impl Topic {
             Self::Sentinels => "sentinels",
             Self::Cluster => "cluster",
             Self::Settings => "settings",
+            Self::Nodes => "nodes",
+            Self::Maintenance => "maintenance",
+            Self::Resharding => "resharding",
         }
     }
 

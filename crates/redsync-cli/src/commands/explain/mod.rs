@@ -1,5 +1,5 @@
-//! `explain`: prints the procedure for a change to the servers. The text is a section of the manual, whose
-//! pages are built into the command. It needs no nodes.
+//! `explain`: prints the procedure for a change to the servers. Each topic is a file of `manual/`, which is
+//! built into the command. It needs no nodes.
 
 mod plain_text;
 
@@ -17,8 +17,8 @@ pub(crate) fn explain(topic: Option<Topic>, report: &Report) -> Result<Exit, Fai
     };
 
     let width = Layout::of_stdout().width.unwrap_or(MAX_WIDTH);
-    let title = title(topic);
-    let text = |width| plain_text(section(title), width);
+    let (title, markdown) = procedure(topic);
+    let text = |width| plain_text(markdown, width);
     let underline = "=".repeat(title.len());
     report.result(
         format_args!("{title}\n{underline}\n\n{}", text(width.min(MAX_WIDTH))),
@@ -28,6 +28,7 @@ pub(crate) fn explain(topic: Option<Topic>, report: &Report) -> Result<Exit, Fai
 }
 
 fn list(report: &Report) -> Result<Exit, Failure> {
+    let title = |topic| procedure(topic).0;
     let line = |topic: Topic| format!("redsync explain {:<13}{}", topic.name(), title(topic));
     let object = |topic: Topic| json!({ "topic": topic.name(), "title": title(topic) });
     report.result(
@@ -37,30 +38,22 @@ fn list(report: &Report) -> Result<Exit, Failure> {
     Ok(Exit::Success)
 }
 
-/// Returns the heading of the topic's section.
-pub(crate) const fn title(topic: Topic) -> &'static str {
-    match topic {
-        Topic::Persistence => "Turn on persistence",
-        Topic::Eviction => "Turn off eviction",
-        Topic::Replicas => "Require replicas",
-        Topic::Sentinels => "Tune the sentinels",
-        Topic::Cluster => "Tune a cluster",
-        Topic::Settings => "Change a server's settings",
-    }
+/// Returns the topic's title, and the Markdown below it.
+fn procedure(topic: Topic) -> (&'static str, &'static str) {
+    let file = match topic {
+        Topic::Persistence => include_str!("../../../manual/persistence.md"),
+        Topic::Eviction => include_str!("../../../manual/eviction.md"),
+        Topic::Replicas => include_str!("../../../manual/replicas.md"),
+        Topic::Sentinels => include_str!("../../../manual/sentinels.md"),
+        Topic::Cluster => include_str!("../../../manual/cluster.md"),
+        Topic::Settings => include_str!("../../../manual/settings.md"),
+        Topic::Nodes => include_str!("../../../manual/nodes.md"),
+        Topic::Maintenance => include_str!("../../../manual/maintenance.md"),
+        Topic::Resharding => include_str!("../../../manual/resharding.md"),
+    };
+    let (heading, markdown) = file.split_once('\n').unwrap_or_default();
+    (heading.trim_start_matches("# "), markdown)
 }
-
-/// Returns the Markdown between the heading `title` and the next heading.
-fn section(title: &str) -> &'static str {
-    let heading = format!("# {title}\n");
-    let found = PAGES.iter().find_map(|page| page.split_once(&heading));
-    let (_, rest) = found.unwrap_or_default();
-    rest.split_once("\n#").map_or(rest, |(section, _)| section)
-}
-
-const PAGES: [&str; 2] = [
-    include_str!("../../../manual/servers.md"),
-    include_str!("../../../manual/failovers.md"),
-];
 
 /// As for the help.
 const MAX_WIDTH: usize = 79;

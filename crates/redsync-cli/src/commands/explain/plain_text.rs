@@ -1,9 +1,8 @@
-//! Turns a section of the manual into plain text. It knows only what those sections use: paragraphs,
+//! Turns a procedure into plain text. It knows only the Markdown that those use: subheadings, paragraphs,
 //! lists of one level, blocks of code, bold text and links.
 
 use redsync_proto::words::Topic;
 
-use super::title;
 use crate::text::wrapping::wrap;
 
 /// Returns `markdown` in lines of at most `width` columns. Lines of code stay whole.
@@ -11,6 +10,8 @@ pub(super) fn plain_text(markdown: &str, width: usize) -> String {
     let blocks = markdown.trim().split("\n\n").map(|block| {
         if block.trim_start().starts_with("```") {
             code(block)
+        } else if let Some(heading) = block.strip_prefix("## ") {
+            format!("{heading}\n{}", "-".repeat(heading.len()))
         } else {
             let items = items(block).into_iter().map(|it| paragraph(&it, width));
             items.collect::<Vec<_>>().join("\n")
@@ -73,14 +74,8 @@ fn without_links(mut text: &str) -> String {
 }
 
 fn topic_at(target: &str) -> Option<Topic> {
-    let (_, anchor) = target.split_once('#')?;
-    let anchor_of = |topic| {
-        title(topic)
-            .to_lowercase()
-            .replace('\'', "")
-            .replace(' ', "-")
-    };
-    Topic::ALL.into_iter().find(|it| anchor_of(*it) == anchor)
+    let (name, _) = target.split_once(".md")?;
+    Topic::ALL.into_iter().find(|topic| topic.name() == name)
 }
 
 #[cfg(test)]
@@ -89,13 +84,13 @@ mod tests {
 
     #[test]
     fn markup_becomes_words_and_indentation() {
-        let markdown = "\n**First** read\n[this](limits.md#sizes).\n\n1. Then\n   \
-                        [save it](servers.md#change-a-servers-settings).\n2. Run:\n\n   ```text\n   \
+        let markdown = "\n## Steps\n\n**First** read\n[this](limits.md#sizes).\n\n1. Then\n   \
+                        [save it](settings.md).\n2. Run:\n\n   ```text\n   \
                         CONFIG SET a-long-name a-long-value\n   ```\n\n   That is all there is to do.\n";
 
         assert_eq!(
             plain_text(markdown, 24),
-            "First read this.\n\n1. Then save it\n   (redsync explain settings).\n2. Run:\n\n       \
+            "Steps\n-----\n\nFirst read this.\n\n1. Then save it\n   (redsync explain settings).\n2. Run:\n\n       \
              CONFIG SET a-long-name a-long-value\n\n   That is all there is\n   to do."
         );
     }
