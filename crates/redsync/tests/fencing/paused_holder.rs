@@ -7,8 +7,7 @@ use std::sync::LazyLock;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/paused_holder.rs");
 
-/// The example's binary. Cargo builds it for a run of all tests, but not for a run of this file
-/// alone.
+/// The example's binary. `scripts/test` builds it, and so does a `cargo test` of all targets.
 fn program() -> PathBuf {
     // Cargo keeps a test program at some depth below `build`, which is beside `examples`.
     let test = std::env::current_exe().unwrap();
