@@ -1,7 +1,7 @@
 # A minimal image with the `redsync` command: a static program, CA certificates, and no shell.
 # docs/install.md shows how to copy the program into your own image.
 #
-#   docker build --tag redsync:0.4.0 .
+#   docker build --tag redsync:0.5.0 .
 #
 # To use a static program that is already built, put `redsync` and `ca-certificates.crt` into
 # target/image/, and add `--build-arg PREBUILT=target/image`. That needs no base image.

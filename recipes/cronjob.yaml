@@ -18,7 +18,7 @@ spec:
           containers:
             - name: report
               # Your image. Add redsync to it with this line, as the Dockerfile beside this file does:
-              #   COPY --from=redsync:0.4.0 /usr/local/bin/redsync /usr/local/bin/
+              #   COPY --from=redsync:0.5.0 /usr/local/bin/redsync /usr/local/bin/
               image: report:1
               command: ["redsync", "once", "--schedule", "TZ=UTC 0 * * * *", "--wait", "55m", "--max-hold", "50m", "report", "--"]
               args: ["echo", "makes the report"]

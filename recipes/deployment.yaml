@@ -17,7 +17,7 @@ spec:
         - name: scheduler
           # Your image, with `sh`, `grep` and `timeout` for the probes. Add redsync to it with this line, as the
           # Dockerfile beside this file does:
-          #   COPY --from=redsync:0.4.0 /usr/local/bin/redsync /usr/local/bin/
+          #   COPY --from=redsync:0.5.0 /usr/local/bin/redsync /usr/local/bin/
           image: scheduler:1
           command: ["redsync", "lead", "--signal-command-only", "--owner", "$(POD)", "scheduler", "--"]
           args: ["sleep", "86400"]
