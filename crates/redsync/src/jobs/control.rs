@@ -22,7 +22,8 @@ use crate::protocol::{
 };
 use crate::redsync::Redsync;
 
-/// What an order has done. Points in time count from 1970.
+/// The result of a retry, a skip, a pause or a resumption. Its times are measured from the Unix
+/// epoch.
 ///
 /// It displays as one line for a log, whose wording can change:
 ///
@@ -48,11 +49,11 @@ pub struct Ordered {
     pub next: Option<Duration>,
     /// True if that time has come, so that the next call runs the job.
     pub is_due: bool,
-    /// True if the job's lock is held. No order stops a run that has started.
+    /// True if the job's lock is held. A skip or a pause does not stop a run that has started.
     pub is_running: bool,
-    /// If a resumption has ended a pause, the time until which that would have lasted.
+    /// If a resumption has ended a pause, the time at which that pause would have ended.
     pub ended_pause: Option<Duration>,
-    /// If a resumption has taken back a skip, the scheduled time that now runs after all.
+    /// If a resumption has cancelled a skip, the scheduled time that now runs after all.
     pub ended_skip: Option<Duration>,
 }
 
@@ -83,12 +84,15 @@ impl fmt::Display for Ordered {
 
 /// # Controlling jobs
 ///
-/// An *order* holds for all callers of a job on all machines, also for those that already wait for its lock. A job
-/// with a period is found by a scan of the keys, once it has a run on record.
+/// A retry, a skip or a pause applies to all callers of a job on all machines, including those that
+/// are already waiting for its lock. To find a job with a period, redsync scans the keys for its
+/// run record.
 impl Redsync {
-    /// Makes the current time of the job `name` due, even if it has failed
-    /// [at most once](crate::Once::at_most_once), was skipped or paused, or is in doubt. The next call runs
-    /// it. `Once::repeat` makes that call within a minute.
+    /// Makes the latest scheduled run of the job `name` due again.
+    ///
+    /// This works even if the run has failed with [`at_most_once`](crate::Once::at_most_once), was
+    /// skipped or paused, or is in doubt. The job's next call runs it. `Once::repeat` makes that
+    /// call within a minute.
     ///
     /// It also works if the nodes have lost the job. A job with a period stores no outcome, so its last run is
     /// repeated even if it has succeeded, but not during a pause.
@@ -117,7 +121,7 @@ impl Redsync {
     ///
     /// # Cancel safety
     ///
-    /// If dropped midway, the order may hold or not. Give it again.
+    /// If dropped midway, the change may or may not be stored. Repeat the call.
     pub async fn retry_job(
         &self,
         name: impl AsRef<str>,
@@ -125,8 +129,9 @@ impl Redsync {
         self.control_job(name.as_ref(), Action::Retry, None).await
     }
 
-    /// Calls off the run of the job `name` that is due or running, or else its next one. It does not stop a run that
-    /// has started, but no other machine takes over.
+    /// Skips the run of the job `name` that is due or in progress, or else its next run.
+    ///
+    /// It does not stop a run that has started, but no other machine takes that run over.
     ///
     /// # Errors
     ///
@@ -143,8 +148,10 @@ impl Redsync {
         self.control_job(name.as_ref(), Action::Skip, None).await
     }
 
-    /// Calls off all runs of the job `name` for `length`, from 1 s to 1,000 days, including one that is due
-    /// now. None is made up later. It replaces an earlier pause, and silences the job's earlier failures.
+    /// Pauses the job `name` for `length`, which must be from 1 s to 1,000 days.
+    ///
+    /// All runs during the pause are skipped, including one that is due now, and they are not
+    /// caught up later. The pause replaces an earlier one, and silences the job's earlier failures.
     ///
     /// # Errors
     ///
@@ -163,8 +170,10 @@ impl Redsync {
             .await
     }
 
-    /// Ends the pause of the job `name`, or else takes back the skip of a time that has yet to come. No time that has
-    /// passed is made up. It also works if the nodes have lost the job, and only its machines remember the pause.
+    /// Ends the pause of the job `name`. If there is no pause, it cancels the skip of a future run.
+    ///
+    /// Runs that fell into the pause are not caught up. This also works if the nodes have lost the
+    /// job, and the pause remains only in its machines' local records.
     ///
     /// # Errors
     ///

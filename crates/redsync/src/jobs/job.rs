@@ -10,7 +10,7 @@ use crate::protocol::{Entry, Evidence, History, LocalRecord, LockName, Summary, 
 /// What the nodes know about a job with a schedule: the result of
 /// [`Redsync::job`](crate::Redsync::job).
 ///
-/// Points in time count from 1970.
+/// Its times are measured from the Unix epoch.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Job {
@@ -18,7 +18,7 @@ pub struct Job {
     pub name: LockName,
     /// The text of its schedule. `None` if the nodes have only its run record.
     pub schedule: Option<String>,
-    /// The first scheduled time that has not started, and is not called off.
+    /// The first scheduled time that has not started, and is neither skipped nor paused.
     pub next: Duration,
     /// The first scheduled time since the last success. It does not advance while the job fails,
     /// hangs or is not called, so one alert on it covers all three. Zero if the job has failed and
@@ -34,7 +34,7 @@ pub struct Job {
     pub last_failure: Option<JobAttempt>,
     /// The end of its [pause](crate::Redsync::pause_job), if it is paused.
     pub paused_until: Option<Duration>,
-    /// The owner label of who has paused it.
+    /// The owner label of the operator who paused it.
     pub paused_by: Option<String>,
     summary: Summary,
 }
@@ -127,7 +127,7 @@ impl fmt::Display for JobState {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct JobAttempt {
-    /// The scheduled time, counted from 1970.
+    /// The scheduled time, measured from the Unix epoch.
     pub scheduled: Duration,
     /// Who made the attempt. [`Holder::since`] is when, by the clock of that machine.
     pub holder: Holder,

@@ -15,8 +15,9 @@ use crate::events;
 use crate::random::unique_bytes;
 use crate::sys;
 
-/// A file with the *local record* of one job: its last run, and its pause or skip. If the nodes lose their data, that
-/// keeps this machine from repeating the run.
+/// A file that stores the *local record* of one job: its last run, pause and skip.
+///
+/// If the nodes lose their data, the local record keeps this machine from repeating the run.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]

@@ -51,7 +51,7 @@ impl Redsync {
 
     /// Returns the [jobs](Self::job) whose names match `search`, sorted by name.
     ///
-    /// A pattern with wildcards scans the nodes' keys, as [`list`](Self::list) does. A plain name
+    /// A pattern with wildcards scans the nodes' keys, as [`list`](Self::list) does. An exact name
     /// does not, so it also works behind a proxy. A job whose name is the pattern's own text, such
     /// as `send[eu]`, matches too. If the nodes refuse the scan, that job is the only result.
     ///

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::engine::Engine;
 use crate::protocol::{LocalRecord, QuarantineMode};
 
-/// A place on this machine for 48 bytes about one job, for [`Once::memory`](crate::Once::memory).
+/// Stores the 48 bytes of a job's local record, for [`Once::memory`](crate::Once::memory).
 /// [`JobFile`](crate::JobFile) keeps them in a file.
 ///
 /// The bytes belong to one job, on one set of nodes with one prefix. They hold no secret. Both methods are called

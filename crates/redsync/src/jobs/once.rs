@@ -19,8 +19,9 @@ use crate::protocol::{Calendar, InvalidOption, Period, Run};
 use crate::redsync::Redsync;
 
 /// A job that runs once at each time of a schedule, or once in each period, across all machines.
-/// `Redsync::once_at` (feature `schedule`) and [`Redsync::once`](crate::Redsync::once) return it.
-/// Prefer a schedule.
+///
+/// Create it with `Redsync::once_at` (feature `schedule`), or with
+/// [`Redsync::once`](crate::Redsync::once) for a period. Prefer a schedule.
 ///
 /// All machines call [`run`](Once::run) at about the same time, for example from cron. One of them
 /// does the work. The others wait until it is done, and then get `None`. If it crashes or fails,
@@ -42,10 +43,10 @@ use crate::redsync::Redsync;
 /// # fn main() {}
 /// ```
 ///
-/// **How long the others wait.** With a schedule, until its next time. With a period, for as long
-/// as the work takes. Setting a duration as the [`wait`](Once::wait), on the job or on its client,
-/// overrides that. If you spawn a caller in each period, limit its wait to the period, so that
-/// callers do not pile up while the job fails.
+/// **How long the others wait.** With a schedule, they wait until its next time. With a period,
+/// they wait for as long as the work takes. To override that, set a duration as the
+/// [`wait`](Once::wait), on the job or on its client. If you spawn a caller in each period, limit
+/// its wait to the period, so that callers do not pile up while the job fails.
 ///
 /// **When a job with a period is due.** It is due one period after the caller of its last run
 /// arrived. This does not depend on any clock being correct. All callers must use the same period:
@@ -67,11 +68,12 @@ use crate::redsync::Redsync;
 /// The job must allow that. With [`at_most_once`](Once::at_most_once), the job is recorded before
 /// it begins, and may not be done at all.
 ///
-/// **In doubt.** Nodes that are new or have restarted may be unable to say whether the job has run.
+/// **In doubt.** Nodes that are new or have restarted may not know whether the job has run.
 /// [`run_if_unknown`](Once::run_if_unknown) decides what happens then.
 ///
-/// **Orders.** An operator can [retry](Redsync::retry_job), [skip](Redsync::skip_job) and
-/// [pause](Redsync::pause_job) a job. A call that is called off gets `None`, as if the job had run.
+/// **Retry, skip or pause.** An operator can [retry](Redsync::retry_job), [skip](Redsync::skip_job)
+/// or [pause](Redsync::pause_job) a job. A call for a skipped or paused run returns `None`, as if
+/// the job had run.
 #[derive(Clone, Debug)]
 #[must_use = "a job does nothing until it begins"]
 pub struct Once {
@@ -94,8 +96,8 @@ pub(super) enum Cadence {
 
 /// # Jobs with a period
 impl Redsync {
-    /// Returns the job called `name`, which runs once in each `period`: whole seconds, from 1 s to
-    /// 1,000 days.
+    /// Returns the job called `name`, which runs once in each `period`. The period must be a whole
+    /// number of seconds, from 1 s to 1,000 days.
     ///
     /// The job runs under the lock of the same name. An invalid name or period is an error when the
     /// job first begins.
@@ -121,13 +123,25 @@ impl Redsync {
     /// scheduled time, it counts for that one instead. The margin is 30 s or a tenth of the gap
     /// between the two times, whichever is shorter.
     ///
-    /// A new job with `L` or `#` does not make up a time that is over 23 hours older than its first
-    /// call. It returns `None` until its next time, unless you set
-    /// [`run_if_unknown(true)`](Once::run_if_unknown). Later times are made up on any day.
+    /// A new job with `L` or `#` does not catch up a time that is over 23 hours older than its
+    /// first call. It returns `None` until its next time, unless you set
+    /// [`run_if_unknown(true)`](Once::run_if_unknown). After that, a failed or missed run is caught
+    /// up on any day.
     ///
-    /// The job runs under the lock `name`. An invalid name or schedule is an error when the job
-    /// first begins, and also from [`is_done`](Once::is_done), which checks it at startup. Each attempt leaves its outcome on the nodes, where [`job`](Redsync::job)
-    /// reads it.
+    /// The job runs under the lock `name`. Each attempt stores its outcome on the nodes, where
+    /// [`job`](Redsync::job) reads it.
+    ///
+    /// An invalid name or schedule causes an error only when the job first begins. To find it at
+    /// startup, call [`is_done`](Once::is_done):
+    ///
+    /// ```
+    /// async fn check(job: &redsync::Once) -> Result<(), redsync::Error> {
+    ///     match job.is_done().await {
+    ///         Err(error) if error.kind() == redsync::ErrorKind::Invalid => Err(error),
+    ///         _ => Ok(()), // The servers may be down now.
+    ///     }
+    /// }
+    /// ```
     #[doc(alias = "cron")]
     pub fn once_at(&self, name: impl AsRef<str>, schedule: impl AsRef<str>) -> Once {
         let mut mutex = self.mutex(name);
@@ -144,7 +158,7 @@ impl Redsync {
 /// # Running the job
 impl Once {
     /// Runs `work` if the caller gets the [turn](Once::begin), and records the job if the work
-    /// returns `Ok`. Returns `None` if the job has run.
+    /// returns `Ok`. Returns `None` if the job has already run, or is skipped or paused.
     ///
     /// **The work's error is inside the `Option`**, so `run(work).await?;` alone drops it. Only the
     /// event `job failed` then reports it. To keep the error:
@@ -242,7 +256,7 @@ impl Once {
     ///
     /// A caller that has got the lock reads the job's records again. If the nodes fail just then, it
     /// retries that for up to one expiry. Only a [limit](crate::Wait::up_to) of 50 ms or more ends that earlier.
-    /// Each reading takes several requests, and may last for five request timeouts.
+    /// Each read takes several requests, and may last for five request timeouts.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -282,7 +296,8 @@ impl Once {
 
 /// # Checking whether it has run
 impl Once {
-    /// Returns true if the job has run and is not due again, or is called off. It takes no lock, and changes nothing.
+    /// Returns true if the job has run and is not due again, or is skipped or paused. It takes no
+    /// lock, and changes nothing.
     ///
     /// # Errors
     ///
@@ -329,8 +344,10 @@ impl Once {
 
 /// # Job options
 impl Once {
-    /// Records the job before it begins. So it is not repeated, and after a crash it does not run
-    /// at all. Default: it is recorded after the work, and runs at least once.
+    /// Records the run before the work begins, so that it is not repeated after a failure or a
+    /// crash.
+    ///
+    /// By default, the run is recorded after the work has succeeded, so the job runs at least once.
     ///
     /// The job begins only when the server's connected replicas have the record. If they do not keep up within the
     /// [`wait`](Once::wait), or without a limit in one expiry, the call fails with [`Error::NoQuorum`]. Even the
@@ -344,29 +361,45 @@ impl Once {
         }
     }
 
-    /// Sets what to do if no majority of nodes can say whether the job has run, because they lost
-    /// their data: run it, or skip it.
+    /// Sets whether the job runs or is skipped if it is *in doubt*, which means that the nodes may
+    /// have lost the record of its last run.
     ///
-    /// A job with a schedule is in doubt if the nodes started after its time, or less than five
-    /// minutes before it. By default it then runs, or with [`at_most_once`](Once::at_most_once)
-    /// fails.
+    /// Without this option, the result depends on the job:
     ///
-    /// A job with a schedule that runs at most once is also in doubt if its call is over five minutes late or has
-    /// waited for the lock, and the server may have dropped its record in a flush or an eviction. That does not
-    /// apply on loopback, with the restart guard off, or on a connection of your own.
+    /// | the job has | by default | with [`at_most_once`](Once::at_most_once) |
+    /// | --- | --- | --- |
+    /// | a schedule | it runs | the call fails |
+    /// | a period, on a single server | it runs | the call fails |
+    /// | a period, with the restart guard | the call fails | the call fails |
     ///
-    /// To end the doubt about one run, prefer [`retry_job`](Redsync::retry_job). A `true` that stays in your code
-    /// repeats each later run that is in doubt.
+    /// If the job runs although it is in doubt, [`Turn::guess`] says why. A call that fails returns
+    /// [`Error::NoQuorum`].
     ///
-    /// With `true`, a new job with `L` or `#` in its schedule also runs on another day than its own.
+    /// To end the doubt about one run, prefer [`retry_job`](Redsync::retry_job). A `true` that
+    /// stays in your code repeats each later run that is in doubt. With `true`, a new job with `L`
+    /// or `#` in its schedule also runs on its first call, whatever the day.
     ///
-    /// With a period, the default is an error, for up to two thirds of a period. The doubt ends
-    /// earlier if a new period begins by the nodes' clocks. The job may then run again early. With
-    /// [`at_most_once`](Once::at_most_once), it does not end earlier.
+    /// # With a schedule
     ///
-    /// A node that restarted and still has the record of an earlier run counts as having kept its
-    /// data. That is not enough for [`at_most_once`](Once::at_most_once), because its last writes
-    /// may be missing.
+    /// The job is in doubt if the nodes started after its scheduled time, or less than five minutes
+    /// before it.
+    ///
+    /// A job that runs at most once is also in doubt if a flush or an eviction may have erased its
+    /// record. redsync checks that only if the call is over five minutes late, or has waited for
+    /// the lock. It does not check on loopback, with the restart guard off, or on a connection of
+    /// your own.
+    ///
+    /// # With a period
+    ///
+    /// The job is in doubt for up to two thirds of a period after the nodes have started. The doubt
+    /// ends earlier if a new period begins by the nodes' clocks, so the job may then run again
+    /// early. A node that has restarted and still has the record of an earlier run counts as having
+    /// kept its data.
+    ///
+    /// Neither exception applies to a job that runs at most once, because the node's last writes
+    /// may be missing. On a single server, though, the doubt never stops the job if the server
+    /// still has a record of it, has loaded an append-only file, or is a new local server without a
+    /// quarantine.
     pub fn run_if_unknown(self, runs: bool) -> Self {
         Self {
             runs_if_unknown: Some(runs),
@@ -374,15 +407,16 @@ impl Once {
         }
     }
 
-    /// Keeps a *local record* of the job's last run, and of its pause or skip, in `memory`, such as a
-    /// [`JobFile`](crate::JobFile). If the nodes lose their
-    /// data, that keeps this machine from repeating the run. Default: `Once::repeat` keeps one in the process, and
-    /// other callers have none.
+    /// Keeps a *local record* of the job's last run, pause and skip in `memory`, such as a
+    /// [`JobFile`](crate::JobFile).
     ///
-    /// A record that is missing counts as lost, unless a [retry](Redsync::retry_job) was ordered since. A remembered run
-    /// does not count with [`run_if_unknown(true)`](Once::run_if_unknown). Without
-    /// [`at_most_once`](Once::at_most_once), no local record counts on a server on loopback, or with the restart guard off,
-    /// because tests empty their server.
+    /// If the nodes lose their data, the local record keeps this machine from repeating the run. By
+    /// default, `Once::repeat` keeps one in the process, and other callers have none.
+    ///
+    /// A [retry](Redsync::retry_job) overrides a remembered run, and so does
+    /// [`run_if_unknown(true)`](Once::run_if_unknown). If the server is on loopback, or the restart
+    /// guard is off, the local record is used only with [`at_most_once`](Once::at_most_once). That
+    /// is because tests empty their server, and expect the job to run again.
     pub fn memory(self, memory: impl JobMemory) -> Self {
         Self {
             local: LocalStore(Some(Arc::new(memory))),

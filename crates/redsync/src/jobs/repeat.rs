@@ -62,10 +62,15 @@ impl Once {
     /// * While another machine runs the job, this one stands by until the next time. A
     ///   [`wait`](Once::wait) on the job limits that. The default `wait` of the client does not.
     /// * After `stop`, work that is already running still finishes.
-    /// * If the latest scheduled time has not run, the loop runs it at its start, so a deployment
-    ///   loses no run. A job that has never run with this schedule waits for its next time. So does a
-    ///   job that runs at most once, if the nodes have lost it: it is [unknown](crate::inspect::JobState::Unknown).
-    /// * Runs never overlap. Of the times that pass during a run, only the latest runs afterwards.
+    /// * When the loop starts, it catches up the latest scheduled time if that has not run, so a
+    ///   deployment loses no run. A job that has never run with this schedule waits for its next
+    ///   time.
+    /// * If the loop starts after the nodes have lost their data, and has no
+    ///   [`memory`](Once::memory), it treats the job as new, and waits for the next time. A job
+    ///   that runs at most once always waits if the nodes have lost it, and is listed as
+    ///   [unknown](crate::inspect::JobState::Unknown).
+    /// * Runs never overlap. If several times pass during a run, only the latest is caught up.
+    /// * If the client's lock options include `max_hold`, that limit also applies to each run.
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let job = redsync.once_at(name, schedule);` and `job.repeat(stop, work)`.

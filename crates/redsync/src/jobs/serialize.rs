@@ -87,8 +87,8 @@ impl Serialize for JobAttempt {
     }
 }
 
-/// Each field is a member, and times are seconds since 1970. For an order, `redsync jobs --json` prints these
-/// members, and adds `name` and `order`.
+/// Each field is a member, and times are seconds since 1970. For a retry, a skip, a pause or a
+/// resumption, `redsync jobs --json` prints these members, and adds `name` and `order`.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]

@@ -28,7 +28,7 @@ fn the_crontabs_of_the_manual_work_under_busybox() {
 /// database of its own.
 fn assert_crontabs_work(cron: Cron) {
     let (server, crontabs) = (RedisServer::start(), crontabs());
-    assert_eq!(crontabs.len(), 7, "{crontabs:#?}");
+    assert_eq!(crontabs.len(), 6, "{crontabs:#?}");
     let mut machines = [(); 3].map(|()| CronMachine::new(cron));
     for (user, crontab) in crontabs.iter().enumerate() {
         let url = format!("{}/{user}", server.url());
@@ -151,19 +151,22 @@ fn the_advice_for_each_shorthand_has_the_times_of_systemd() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: systemd")]
-fn the_table_of_the_manual_has_the_times_of_systemd() {
-    let page = fs::read_to_string(root().join("docs/reference/scheduled-jobs.md")).unwrap();
-    let (_, table) = page.split_once("| `OnCalendar` |").unwrap();
-    let rows: Vec<_> = table
-        .lines()
-        .skip(2)
-        .take_while(|it| !it.is_empty())
-        .collect();
-    assert!(rows.len() > 3);
+fn the_table_of_the_help_has_the_times_of_systemd() {
+    let help = Machine::new().redsync(["schedule", "--help"]);
+    help.exits(0);
 
-    for row in rows {
-        let cells: Vec<&str> = row.split('`').collect();
-        assert_same_times(cells[1], cells[3]);
+    for (calendar, schedule) in [
+        ("daily", "0 0 * * *"),
+        ("weekly", "0 0 * * mon"),
+        ("*:0/15", "*/15 * * * *"),
+        ("*-*-* 6,18:00", "0 6,18 * * *"),
+        ("Mon..Fri 09:30", "30 9 * * mon-fri"),
+        ("Sun *-*-1..7 01:00", "0 1 * * sun#1"),
+        ("*-*-01 03:00 Europe/Berlin", "TZ=Europe/Berlin 0 3 1 * *"),
+    ] {
+        let is_row = |line: &str| line.contains(calendar) && line.contains(schedule);
+        assert!(help.stdout.lines().any(is_row), "{calendar}: {help}");
+        assert_same_times(calendar, schedule);
     }
 }
 

@@ -111,8 +111,8 @@ impl Turn {
     /// So for an hourly job, each arrival from 09:55 to 10:54 gives 10:00.
     ///
     /// It is the same for all callers that arrive together. Two runs may have the same time, as on
-    /// the day when clocks go forward. The [fence](crate::Mutex::fenced) of the lock distinguishes
-    /// them.
+    /// the day when clocks go forward. The lock's [fencing token](crate::Mutex::fenced)
+    /// distinguishes them.
     pub fn scheduled(&self) -> Duration {
         self.attempt.scheduled
     }
@@ -123,14 +123,14 @@ impl Turn {
         self.attempt.guess
     }
 
-    /// Returns the previous scheduled time, if that has passed without a run. It is not made up, and neither are
-    /// any missed times before it. Times that an operator has called off do not count.
+    /// Returns the previous scheduled time, if that has passed without a run. It is not caught up,
+    /// and neither are any missed times before it. Skipped and paused times do not count.
     pub const fn missed(&self) -> Option<Duration> {
         self.attempt.missed
     }
 
-    /// Returns false if the user may not read the job's [orders](crate::Redsync::pause_job), so that none
-    /// holds for this caller.
+    /// Returns false if the Redis user may not read the job's retries, skips and
+    /// [pauses](crate::Redsync::pause_job). This caller then ignores them.
     pub fn has_read_orders(&self) -> bool {
         self.attempt.has_read_orders()
     }

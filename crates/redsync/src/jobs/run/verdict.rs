@@ -33,23 +33,25 @@ pub enum SkipReason {
     Remembered {
         /// How long until the job is due again, at the latest.
         due_in: Duration,
-        /// False if the user may not read the job's orders, so that no retry overrules the local record.
+        /// False if the Redis user may not read the job's retries, skips and pauses. A retry then
+        /// cannot override the local record.
         has_read_orders: bool,
     },
     /// An operator has [paused](crate::Redsync::pause_job) the job.
     #[non_exhaustive]
     Paused {
-        /// The end of the pause, counted from 1970. It may have passed since the call's scheduled time.
+        /// The end of the pause, measured from the Unix epoch. It may have passed since the call's
+        /// scheduled time.
         until: Duration,
         /// The owner label of that operator.
         by: Option<String>,
-        /// True if only this machine remembers the order.
+        /// True if the pause is only in this machine's local record.
         is_remembered: bool,
     },
     /// An operator has [skipped](crate::Redsync::skip_job) this run.
     #[non_exhaustive]
     CalledOff {
-        /// True if only this machine remembers the order.
+        /// True if the skip is only in this machine's local record.
         is_remembered: bool,
     },
     /// The nodes cannot say whether it has run, and [`run_if_unknown`](crate::Once::run_if_unknown) is false.
@@ -112,7 +114,7 @@ pub struct LastRun {
     /// True if that run was under a schedule with other times. Either the schedule was edited, or
     /// two jobs have the same name by mistake.
     pub has_other_schedule: bool,
-    /// True if an operator has called off the run that would be due then.
+    /// True if an operator has skipped or paused the run that would be due then.
     pub is_next_called_off: bool,
 }
 
