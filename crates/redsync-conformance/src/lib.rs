@@ -1,7 +1,7 @@
 //! A conformance suite for the [`Node`] contract of redsync.
 //!
 //! redsync's own nodes pass it, and yours can be checked with it. A node that keeps every clause
-//! may vote.
+//! is fit to store locks.
 //!
 //! ```
 //! use std::sync::Arc;

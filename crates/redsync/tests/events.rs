@@ -1,5 +1,5 @@
 //! Names and fields of events and metrics. Dashboards and alerts depend on them.
-//! `docs/reference/monitoring.md` lists them.
+//! `src/manual/events.md` lists the events, and `docs/reference/monitoring.md` the metrics.
 
 mod support;
 

@@ -15,12 +15,12 @@ use crate::words::quoted;
 use crate::{InvalidOption, Quorum, Ticket};
 
 /// A fencing token: a number that grows with every holder of a lock. A resource remembers the
-/// largest fence that it has seen, and rejects late writes of a former holder.
+/// largest one that it has seen, and rejects late writes of a former holder.
 ///
-/// As long as no node loses data, no two holders of one lock have the same fence. A client that
-/// asks for the lock after another had it gets a larger one. Fences of different locks are
-/// unrelated. A fence is about as large as the time in microseconds since 1970, but do not read it
-/// as a time. It is from 1 to 2⁵³ − 1, so that a double can hold it. [Kleppmann, "How to do
+/// As long as no node loses data, no two holders of one lock have the same fencing token. A client
+/// that asks for the lock after another had it gets a larger one. The fencing tokens of different locks
+/// are unrelated. The number is about as large as the time in microseconds since 1970, but do not read
+/// it as a time. It is from 1 to 2⁵³ − 1, so that a double can hold it. [Kleppmann, "How to do
 /// distributed locking", 2016; Lamport's clocks, 1978.]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[doc(alias = "fencing_token")]
@@ -28,24 +28,24 @@ pub struct Fence(u64);
 
 /// # Converting to and from numbers
 impl Fence {
-    /// The smallest fence.
+    /// The smallest fencing token.
     pub const MIN: Self = Self(1);
 
-    /// The largest fence. A node whose counter has reached it grants no more fences for that lock.
+    /// The largest fencing token. A node whose counter has reached it issues no more for that lock.
     pub const MAX: Self = Self((1 << 53) - 1);
 
-    /// Returns the fence as a number.
+    /// Returns the fencing token as a number.
     pub const fn as_u64(self) -> u64 {
         self.0
     }
 
-    /// Returns the fence as a signed 64-bit integer, for example for a `BIGINT` column. It is never
-    /// negative, since no fence is above 2⁵³ − 1.
+    /// Returns the fencing token as a signed 64-bit integer, for example for a `BIGINT` column. It is
+    /// never negative, since none is above 2⁵³ − 1.
     pub const fn as_i64(self) -> i64 {
         self.0.cast_signed()
     }
 
-    /// Creates a fence from its number.
+    /// Creates a fencing token from its number.
     ///
     /// # Errors
     ///
@@ -114,7 +114,7 @@ impl TryFrom<u64> for Fence {
     }
 }
 
-/// Converts a fence for a database's `BIGINT` column.
+/// Converts a fencing token for a database's `BIGINT` column.
 impl From<Fence> for i64 {
     fn from(fence: Fence) -> Self {
         fence.as_i64()
@@ -171,7 +171,7 @@ impl<'de> serde::Deserialize<'de> for Fence {
     }
 }
 
-/// The part of a request that asks for a fence.
+/// The part of a request that asks for a fencing token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Proposal {
     /// The node raises its counter to at least this number. A grant limits it to a second ahead of

@@ -96,7 +96,7 @@ impl Claim {
         self
     }
 
-    /// Returns why the holder puts this lease back, if it does. Only the `redsync` command uses this.
+    /// Returns why the holder restores this lease, if it does. Only the `redsync` command uses this.
     #[doc(hidden)]
     pub const fn put_back_after(&self) -> Option<&'static str> {
         match self.purpose {

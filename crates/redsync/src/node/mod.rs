@@ -4,7 +4,8 @@
 //! opens nodes by URL, so most programs never use this module.
 //!
 //! A node only grants and ends leases, and keeps a queue and a fence counter for each lock. The
-//! client is responsible for the quorum, validity, renewal and cleanup.
+//! client is responsible for the quorum, validity, renewal and cleanup. In this module, a *token* is the
+//! value that identifies a holder, and a *fence* is a fencing token.
 //!
 //! # Stores
 //!
@@ -155,7 +156,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     }
 
     /// Returns a text that two nodes share if, and only if, they are the same store. A server that
-    /// is listed twice would vote twice. Redis: the server's run id, or without one its address.
+    /// is listed twice would count twice. Redis: the server's run id, or without one its address.
     fn identity(&self) -> Answer<'_, String>;
 
     /// Returns a future that connects, if the node has no open connection for requests about the

@@ -57,7 +57,7 @@ use crate::sync::Mutex;
 
 /// A node on a Redis or Valkey server, version 6.0 or later.
 ///
-/// The lease is the plain key `name` with the token for its value and a `PX` expiry. Go's redsync,
+/// The lease is the string key `name`, with the token for its value and a `PX` expiry. Go's redsync,
 /// redlock-rb, node-redlock and redis-py's `Lock` use the same key, so all of them exclude one
 /// another.
 ///
@@ -100,14 +100,14 @@ impl RedisNode {
     /// | `sentinel_user`, `sentinel_password`, `sentinel_password_file` | The login to the sentinels. |
     /// | `restart_guard=on`, `restart_guard=off` | As [`Builder::restart_guard`](crate::Builder::restart_guard), unless that is set. |
     /// | `replicas=N` | A lease counts only once N replicas have it. If these are all replicas, a failover loses no lease. |
-    /// | `replicas=0` | The server has no replica, although it lists one. An at-most-once job then awaits none. |
-    /// | `failover=on` | Another server may take over the address, as with a provider's primary endpoint. It is on for sentinels and clusters; see [`Builder::max_expiry`](crate::Builder::max_expiry). |
+    /// | `replicas=0` | The server has no replica, although it lists one. An at-most-once job then waits for no replica. |
+    /// | `failover=on` | Turns on the failover guard, for an address that another server may take over, such as a provider's primary endpoint. It is on for sentinels and clusters; see [`Builder::max_expiry`](crate::Builder::max_expiry). |
     /// | `failover=3s` | Also says how long a former primary may go on granting locks. By default, the node reads this from the server's `min-replicas-max-lag`, which counts as at least 10 s while the server ignores it. |
     ///
     /// The spellings of other clients work too, such as `?ssl_cert_reqs=required` and
-    /// `redis-sentinel://HOST,HOST#NAME`, and their tuning is ignored. So does a connection string,
-    /// as Azure and StackExchange.Redis write it: `HOST:6380,password=PASSWORD,ssl=True`.
-    /// `docs/reference/urls.md` in [the manual](crate#the-manual) lists all forms.
+    /// `redis-sentinel://HOST,HOST#NAME`. So does a connection string of Azure or StackExchange.Redis:
+    /// `HOST:6380,password=PASSWORD,ssl=True`. The node ignores parameters that only tune another client.
+    /// [`manual::urls`](crate::manual::urls) lists these forms, and those that the node refuses.
     ///
     /// The server's certificate must name its host (subjectAltName). If a cluster or a sentinel
     /// announces an IP address, the certificate may name a host of the URL instead. The node reads
@@ -116,7 +116,8 @@ impl RedisNode {
     ///
     /// If the URL names a user, the node checks that user's permissions before its first grant.
     /// Otherwise it might grant a lease that it may not release. The first check costs one round
-    /// trip. Later names usually cost none; see `docs/reference/servers.md` in [the manual](crate#the-manual).
+    /// trip. Later names usually cost none. For the permissions, see `docs/reference/servers.md` in
+    /// [the manual](crate#the-manual).
     ///
     /// # Errors
     ///
@@ -191,8 +192,8 @@ impl RedisNode {
     /// for operators: the command `redsync doctor` prints it.
     ///
     /// `max_expiry` is the longest expiry of any client, if it is known; see
-    /// [`Builder::max_expiry`](crate::Builder::max_expiry). `restart_guard` is true if the votes of
-    /// restarted nodes do not count; see [`Mutex::restart_guard`](crate::Mutex::restart_guard).
+    /// [`Builder::max_expiry`](crate::Builder::max_expiry). `restart_guard` is true if the clients
+    /// use the restart guard; see [`Mutex::restart_guard`](crate::Mutex::restart_guard).
     ///
     /// It checks the user's permissions for commands, but not for the keys of a lock. It uses
     /// `CONFIG GET` if the user may.

@@ -307,7 +307,7 @@ mod tests {
     #[cfg(has_testkit)]
     fn the_manual_has_each_name_that_sets_something() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/urls.md");
-        let page = std::fs::read_to_string(page).unwrap();
+        let page = std::fs::read_to_string(page).unwrap() + include_str!("../../manual/urls.md");
         let rows = TABLE
             .iter()
             .filter(|(meaning, _)| !matches!(meaning, Meaning::Tuning | Meaning::Refused(_)));

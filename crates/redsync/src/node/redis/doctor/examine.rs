@@ -49,17 +49,17 @@ pub struct Examination {
     pub run_id: Option<String>,
     /// How long the server has been running, in whole seconds.
     pub uptime: Option<Duration>,
-    /// How long the server's votes do not count yet, because it restarted.
+    /// How much longer the server is in quarantine, because it restarted.
     pub withheld_for: Option<Duration>,
     /// How long the server takes to answer: the fastest of three requests.
     pub round_trip: Duration,
     /// How far the server's clock is ahead of this machine's, in microseconds. Negative if it is
     /// behind. It may be wrong by half the round trip.
     pub clock_ahead_micros: Option<i64>,
-    /// How long the node would grant no new lock after a failover, from the moment when a replica has
+    /// How long the node's quarantine would last after a failover, from the moment when a replica has
     /// taken over. Zero if the failover guard is off. `None` if the URL does not allow for a failover.
     pub failover_pause: Option<Duration>,
-    /// What would shorten that pause, for `redsync doctor`.
+    /// What would shorten that quarantine, for `redsync doctor`.
     #[doc(hidden)]
     pub shorter_pause: Option<String>,
     /// The findings, the worst first. Empty if all is well.

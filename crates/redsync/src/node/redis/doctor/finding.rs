@@ -13,6 +13,10 @@ pub struct Finding {
     /// How bad it is.
     pub severity: Severity,
     /// A name for programs, such as `evicts_keys`.
+    ///
+    /// Three kinds concern eviction. The warning `evicts_keys` means that the server may evict locks. The
+    /// note `keeps_ledger` means that it evicts keys, but the locks are protected. The note
+    /// `hidden_eviction` means that it hides its policy, and the message says whether the locks are protected.
     pub kind: &'static str,
     /// What is wrong, and what it means for locks. One line.
     pub message: String,

@@ -301,6 +301,7 @@ fn each_url_of_the_manual_is_valid() {
         "/../../docs/reference/urls.md"
     ))
     .unwrap();
+    let page = page + include_str!("../../../../manual/urls.md");
     let words = page.split(|letter: char| letter.is_whitespace() || "`'".contains(letter));
     let urls: Vec<&str> = words
         .filter(|word| word.contains("://") && !word.ends_with("//"))
