@@ -31,7 +31,7 @@ exceptions! {
     UNLOCK_GIVES_UP_IN_AN_OUTAGE: "crates/redsync/src/lock/guard.rs",
         "The lock ends when they return, or when it expires.",
         |_| true;
-    CRASHES_DELAY_OTHERS: "docs/reference/limits.md",
+    CRASHES_DELAY_OTHERS: "docs/internals/conditions.md",
         "A crashed holder or a frozen waiter delays other callers by one",
         |case| case.event == Event::PolledLate || case.event == Event::WaiterCrash && case.takes_several_leases();
     IGNORED_CALLS_KEEP_THEIR_LOCKS: "crates/redsync/src/primitives/lock_all.rs",
@@ -46,7 +46,7 @@ exceptions! {
     CALLS_WAIT_FOR_ALL_NODES: "crates/redsync/src/options.rs",
         "If off, a call waits for every node, up to its timeout.",
         |case| case.option == LockOption::NoFailFast && case.event == Event::SlowNode;
-    SPLIT_VOTES_NEED_THE_SLOW_NODE: "docs/reference/limits.md",
+    SPLIT_VOTES_NEED_THE_SLOW_NODE: "docs/internals/conditions.md",
         "may need a slow node's reply",
         |case| case.wait_mode == WaitMode::Barging && case.event == Event::SlowNode;
     SEMAPHORES_DO_NOT_POLL: "crates/redsync/src/primitives/semaphore.rs",
@@ -67,22 +67,22 @@ exceptions! {
     SIBLINGS_BLOCK_FOR_AN_EXPIRY: "crates/redsync/src/primitives/lock_all.rs",
         "if one such holder blocks it for a whole expiry",
         |case| case.kind == Kind::LockAll && case.event == Event::Joined;
-    IGNORED_CALLS_LOSE_THEIR_TURN: "docs/reference/limits.md",
+    IGNORED_CALLS_LOSE_THEIR_TURN: "docs/internals/conditions.md",
         "A call that is not polled for over half an expiry may lose its turn.",
         |case| case.event == Event::PolledLate;
-    CLOSE_ARRIVALS_HAVE_NO_ORDER: "docs/reference/limits.md",
+    CLOSE_ARRIVALS_HAVE_NO_ORDER: "docs/internals/conditions.md",
         "each needs two round trips to join the queue",
         |case| CALLS_WAIT_FOR_ALL_NODES.applies_to(case);
     POLLING_HAS_NO_ORDER: "crates/redsync/src/wait.rs",
         "A polling caller does not enter the queue.",
         |case| case.polls() || case.only_tries();
-    BARGING_HAS_NO_ORDER: "docs/reference/limits.md",
+    BARGING_HAS_NO_ORDER: "docs/internals/conditions.md",
         "there is no order",
         |case| case.wait_mode == WaitMode::Barging;
-    FREE_LOCKS_HAVE_NO_ORDER: "docs/reference/limits.md",
+    FREE_LOCKS_HAVE_NO_ORDER: "docs/internals/conditions.md",
         "A new caller can jump the queue if the lock is briefly free.",
         |case| case.event == Event::LongOutage || case.loses_all_data();
-    OUTAGES_REORDER_COLLECTING_CALLS: "docs/reference/limits.md",
+    OUTAGES_REORDER_COLLECTING_CALLS: "docs/internals/conditions.md",
         "callers of a semaphore or of `lock_all` may lose their order",
         Case::takes_several_leases;
     DEAD_WAITERS_LINGER: "docs/internals/protocol.md",
