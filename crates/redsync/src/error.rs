@@ -116,10 +116,10 @@ pub enum Error {
     },
     /// [`LockAll`](crate::LockAll) would wait for a lock that its caller holds already. If another
     /// part of the same task releases that guard, set a limit for the [wait](crate::LockAll::wait).
-    /// A plain mutex does not return this error: it waits, and logs a warning.
+    /// A mutex that is not re-entrant does not return this error: it waits, and logs a warning.
     ///
-    /// A [`ReentrantMutex`](crate::ReentrantMutex) returns it for a writer inside a reader, and for a fenced
-    /// call inside one without a fence.
+    /// A [`ReentrantMutex`](crate::ReentrantMutex) returns it for a writer inside a reader, and for
+    /// a fenced call inside one without a fencing token.
     WouldDeadlock {
         /// The lock.
         name: LockName,
@@ -144,7 +144,8 @@ pub enum Error {
         /// What is missing.
         reason: String,
     },
-    /// An order for a job was refused. No call returns this: `?` makes it from an [`OrderRefusal`].
+    /// A retry, a skip or a pause of a job was refused. No call returns this: `?` converts it from
+    /// an [`OrderRefusal`].
     OrderRefused(OrderRefusal),
 }
 
@@ -196,7 +197,8 @@ pub enum ErrorKind {
     ShutDown,
     /// [`Error::Runtime`]: the client lacks a runtime or a thread that it needs.
     Runtime,
-    /// [`Error::OrderRefused`]: the order does not suit the job. Nothing has changed.
+    /// [`Error::OrderRefused`]: the retry, skip or pause does not apply to the job. Nothing has
+    /// changed.
     OrderRefused,
 }
 
@@ -222,8 +224,8 @@ pub enum NodeError {
         #[doc(hidden)]
         was_asked: bool,
     },
-    /// The node granted the lease, but its vote does not count yet. It restarted or took over from
-    /// another server, and may have forgotten another holder.
+    /// The node granted the lease, but it is in quarantine, so its vote does not count yet. It
+    /// restarted or took over from another server, and may have forgotten another holder.
     #[non_exhaustive]
     Withheld {
         /// The node.

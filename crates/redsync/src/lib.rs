@@ -36,7 +36,7 @@
 //! | reject late writes of paused holders, with a fencing token | [`Mutex::fenced`] |
 //! | run a job on one machine in each period | [`Redsync::once`]; for a cron schedule, `Redsync::once_at` (feature `schedule`) |
 //! | elect a leader, and learn who leads | [`Redsync::election`] |
-//! | tell a taken lock from a lost one, or from an outage | [`Error`], by its [`kind`](Error::kind) |
+//! | distinguish a taken lock, a lost lock and an outage | [`Error`], by its [`kind`](Error::kind) |
 //!
 //! # Other tasks
 //!
@@ -58,6 +58,7 @@
 //! | lock on one machine, without a server | [`Redsync::connect`] with `sqlite:///PATH` (feature `sqlite`) |
 //! | hand a held lock to another process | [`Guard::into_lease`], [`Mutex::adopt`] |
 //! | see who holds a lock, or which are held | [`Redsync::inspect`], [`Redsync::list`] |
+//! | ask a holder to finish, and receive such a request | [`Mutex::request_release`], [`Guard::release_requested`] |
 //! | take a lock from a holder that hangs | [`Mutex::force_unlock`] |
 //!
 //! # Guarantees
@@ -73,15 +74,17 @@
 //! * **Slow nodes.** Locking continues without waiting for a hung or dead minority, with two
 //!   exceptions. Simultaneous callers that each lock only some of the other nodes may need a slow
 //!   node's reply. And a hung node can delay one handover of a semaphore by 150 ms.
-//! * **Restarts.** With several nodes, a restarted node does not vote until the leases it may have
-//!   forgotten have expired.
+//! * **Restarts.** With several nodes, a restarted node is in *quarantine*: it does not vote until
+//!   the leases that it may have forgotten have expired. For other setups, see
+//!   [`LockOptions::restart_guard`].
 //!
 //! # Limits
 //!
 //! * A paused process can resume after its lock has expired, and still write. Only a resource that
-//!   compares [fences](Mutex::fenced) can reject the write.
-//! * A server that was flushed, or that evicts any key (`allkeys-*`), still votes although it has lost its leases.
+//!   compares [fencing tokens](Mutex::fenced) can reject the write.
+//! * A server that may evict any key (`allkeys-*`) still votes after it has lost its leases.
 //!   [`Redsync::health_warnings`] reports such servers.
+//! * After a flush, another client can take a lock before its holder has restored it.
 //! * Programs that use other libraries poll. On a busy lock they may never succeed, unless you set
 //!   [`barging`](Mutex::barging).
 //!
@@ -91,7 +94,8 @@
 //! redsync's source repository, and `docs/README.md` lists them. Begin with these:
 //!
 //! * `docs/how-it-works.md` explains expiry, majorities, restarts, failovers and fencing tokens.
-//! * `docs/safety.md` states the guarantees, and every way to two holders.
+//! * `docs/safety.md` states the guarantees, and lists the ways in which a lock can get two
+//!   holders.
 //!
 //! # Modules
 //!

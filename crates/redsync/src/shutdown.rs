@@ -90,6 +90,16 @@ impl Redsync {
     /// releases before it exits. Unless this call has timed out, returning from `main` also waits
     /// for them: up to 400 ms after the last reply, and 3 s in total.
     ///
+    /// # Platforms that freeze the process
+    ///
+    /// Some platforms, such as AWS Lambda, freeze the process after each response. A frozen process
+    /// cannot release locks in the background, so await this or [`unlock`](crate::Guard::unlock)
+    /// before you respond.
+    ///
+    /// After the process thaws, its first call to `adopt`, `inspect`, `extend` or `unlock` can fail
+    /// even though the servers are healthy. Retry the call once. `unlock` consumes its guard, but
+    /// redsync retries that release in the background, so await this method instead.
+    ///
     /// # Cancel safety
     ///
     /// May be dropped at any point. The releases continue for as long as the runtime runs.

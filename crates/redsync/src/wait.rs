@@ -38,6 +38,19 @@ use crate::protocol::{Instant, InvalidOption, RequestTimeout, RetryDelay};
 /// fails with [`Error::NoQuorum`](crate::Error::NoQuorum) if it cannot reach a majority of nodes
 /// for longer than the expiry. `lock_all` and a semaphore may take two expiries, because they start
 /// over when they lose what they have collected.
+///
+/// # Overload
+///
+/// redsync detects overload when a lock repeatedly goes to callers that have just given up, and
+/// logs `lock is overloaded`. This works whether callers give up at their limit or are cancelled by
+/// a timeout layer. With a timeout layer, however, some callers may be served out of order. Prefer
+/// a limit to a timeout layer in two cases:
+///
+/// * If the work takes more than half of the timeout, most callers of an overloaded lock get it too
+///   late to finish. Set the limit to the timeout minus the duration of the work. For example, with
+///   a timeout of 800 ms and 500 ms of work, wait for 300 ms.
+/// * If the work runs outside `run`, or takes a second or more, redsync does not count its
+///   cancellation as a sign of overload.
 #[derive(Clone, Debug)]
 pub struct Wait {
     limit: WaitLimit,
@@ -118,8 +131,8 @@ impl Wait {
         }
     }
 
-    /// Waits for `duration` at most; it must not be zero. A plain [`Duration`] means the same. Go's
-    /// redsync: a context with a deadline.
+    /// Waits for `duration` at most; it must not be zero. Passing a [`Duration`] means the same.
+    /// Go's redsync: a context with a deadline.
     ///
     /// The limit is a deadline, also while servers are silent. There are two exceptions, so that a
     /// short wait still gets a free lock:
@@ -143,11 +156,11 @@ impl Wait {
         }
     }
 
-    /// Polls up to `tries` times, which must be at least 1, with a random pause of 50 to 250 ms
+    /// Polls up to `tries` times, which must be at least 1, with a random delay of 50 to 250 ms
     /// between tries. Go's redsync makes 32 tries.
     ///
-    /// The wait for servers that have just started does not use up tries, so the call may take one
-    /// expiry longer. `tries(1)` does not wait for them, and fails instead.
+    /// Waiting for the quarantine of a new or restarted server does not use up tries, so the call
+    /// may take one expiry longer. `tries(1)` does not wait for the quarantine, and fails instead.
     ///
     /// With `lock_all`, each name has this many tries of its own.
     ///
@@ -161,7 +174,7 @@ impl Wait {
         }
     }
 
-    /// Polls with this pause between two tries: more than zero, up to an hour.
+    /// Polls with this delay between two tries: more than zero, up to an hour.
     ///
     /// Go's redsync: `WithRetryDelay`, `SetRetryDelay`.
     #[must_use]
@@ -172,8 +185,8 @@ impl Wait {
         }
     }
 
-    /// Polls with a pause that `function` chooses. It receives the number of tries made so far,
-    /// starting at 1. Pauses are clamped to between 1 ms and 1 hour.
+    /// Polls with a delay that `function` chooses. It receives the number of tries made so far,
+    /// starting at 1. Delays are clamped to between 1 ms and 1 hour.
     ///
     /// Go's redsync: `WithRetryDelayFunc`, `SetRetryDelayFunc`, `DelayFunc`.
     #[must_use]

@@ -73,10 +73,10 @@ impl Mutex {
     /// work at once. A holder notices nothing if it does not renew its lock, or if it is so near
     /// its [`max_hold`](Mutex::max_hold) that its renewals have ended.
     ///
-    /// Returns a fence if the nodes keep a counter. Once a resource has seen this number or a
-    /// larger one, it refuses the former holder. Later holders have larger fences; a holder that
-    /// acquires the lock at this very moment may have exactly this number. Returns `None` if no
-    /// client has requested a fence yet, or if the counter is at its maximum.
+    /// Returns a fencing token if the nodes keep a counter. Once a resource has seen this number or
+    /// a larger one, it refuses the former holder. Later holders have larger fencing tokens; a
+    /// holder that acquires the lock at this very moment may have exactly this number. Returns
+    /// `None` if no client has requested a fencing token yet, or if the counter is at its maximum.
     ///
     /// The holder may use another library. Its key is released like any other, even without an
     /// expiry.
@@ -84,7 +84,8 @@ impl Mutex {
     /// If readers hold the lock, this ends the leases of all that [`Inspection::readers`] names: up
     /// to 100. Readers that come later keep the lock.
     ///
-    /// If the lease is the record of a job's last run, this also orders a [retry](crate::Redsync::retry_job).
+    /// If the lease is the record of a job's last run, this also requests a
+    /// [retry](crate::Redsync::retry_job).
     ///
     /// # Errors
     ///

@@ -130,7 +130,8 @@ impl Redsync {
         self.engine.defaults.quarantine_mode == QuarantineMode::Guard
     }
 
-    /// Returns true if the client has one plain node, and has not set the restart guard.
+    /// Returns true if the client has a single server without the failover guard, and has not set
+    /// the restart guard.
     #[doc(hidden)]
     pub fn has_default_pause(&self) -> bool {
         self.engine.defaults.quarantine_mode.is_default()
@@ -165,8 +166,8 @@ pub struct NodeReport {
     pub queue: Vec<QueueEntry>,
     /// How many clients wait there in all.
     pub waiting: u64,
-    /// The counter of the lock's [fences](crate::Fence) there, if it has one. It is at least the
-    /// holder's fence.
+    /// The counter of the lock's [fencing tokens](crate::Fence) there, if it has one. It is at
+    /// least the holder's fencing token.
     pub fence: Option<Fence>,
     /// For how long the node has certainly not lost any lease that it granted.
     pub uptime: Uptime,
@@ -181,8 +182,8 @@ pub struct NodeReport {
 }
 
 impl NodeReport {
-    /// Returns how long until the node votes on locks with this expiry, or `None` if it votes now.
-    /// For a lock that may stay closed for longer, as with
+    /// Returns how long the node remains in quarantine for locks with this expiry, or `None` if it
+    /// votes now. For a lock that may be held for longer, as with
     /// [`hold_at_least`](crate::Mutex::hold_at_least), pass that time.
     ///
     /// It applies unless the [restart guard](crate::Mutex::restart_guard) is off, and assumes the
@@ -193,8 +194,8 @@ impl NodeReport {
         rule.quarantine(self.run, self.uptime).left()
     }
 
-    /// Returns an address of the node's name that the client has passed because it did not answer, if that
-    /// makes the node pause.
+    /// Returns an address of the node's name that the client has skipped because it did not answer,
+    /// if that is why the node is in quarantine.
     pub fn silent_address(&self) -> Option<std::net::SocketAddr> {
         Some(self.run?.silent_address?.0)
     }
@@ -304,8 +305,8 @@ impl Inspection {
             .collect()
     }
 
-    /// Returns the lock's latest fence, if one token holds the lock and a majority of nodes has
-    /// both its lease and the same counter. If the holder has a fence, it is this one.
+    /// Returns the lock's latest fencing token, if one token holds the lock and a majority of nodes
+    /// has both its lease and the same counter. If the holder has a fencing token, it is this one.
     pub fn fence(&self) -> Option<Fence> {
         let holder = self.holder()?;
 

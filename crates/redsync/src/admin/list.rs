@@ -43,7 +43,8 @@ pub struct ListedLock {
     pub state: LockState,
     /// The holder. If there is none, all tokens that have a lease.
     pub holders: Vec<Holder>,
-    /// The lock's last fence, if the lock is held. It is the holder's, if the holder has one.
+    /// The lock's last fencing token, if the lock is held. It is the holder's, if the holder has
+    /// one.
     pub fence: Option<Fence>,
     /// How many clients wait in the queue.
     pub waiting: u64,

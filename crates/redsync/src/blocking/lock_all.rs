@@ -75,9 +75,9 @@ impl LockAll {
     }
 }
 
-/// # Running work with fences
+/// # Running work with fencing tokens
 impl LockAll<Fence> {
-    /// Acquires all locks, calls `work` with the fence of each name, and releases them; see
+    /// Acquires all locks, calls `work` with the fencing token of each name, and releases them; see
     /// [`redsync::LockAll::run`](crate::LockAll::run) and [`Guard::run`].
     ///
     /// The work is called only once the lock is held. Threads and child processes that it leaves

@@ -104,7 +104,7 @@ impl Redsync {
         self.call(|redsync| async move { redsync.health_warnings().await })
     }
 
-    /// Returns true if the votes of restarted nodes are withheld; see
+    /// Returns true if the restart guard is on; see
     /// [`redsync::Redsync::has_restart_guard`](crate::Redsync::has_restart_guard).
     pub fn has_restart_guard(&self) -> bool {
         self.redsync.has_restart_guard()
@@ -241,10 +241,10 @@ impl Mutex {
     }
 }
 
-/// # Running work with a fence
+/// # Running work with a fencing token
 impl Mutex<Fence> {
-    /// Acquires the lock, calls `work` with the fence, and releases the lock; see [`Guard::run`].
-    /// Returns the work's result even if the release fails.
+    /// Acquires the lock, calls `work` with the fencing token, and releases the lock; see
+    /// [`Guard::run`]. Returns the work's result even if the release fails.
     ///
     /// The work is called only once the lock is held. Threads and child processes that it leaves
     /// running outlive the lock; see
@@ -447,7 +447,7 @@ impl<F> Guard<F> {
 
 /// # Fencing
 impl Guard<Fence> {
-    /// Returns this holder's fence; see [`redsync::Guard::fence`](crate::Guard::fence).
+    /// Returns this holder's fencing token; see [`redsync::Guard::fence`](crate::Guard::fence).
     pub const fn fence(&self) -> Fence {
         self.guard.fence()
     }
@@ -493,8 +493,8 @@ impl<F> Guard<F> {
         self.guard.name()
     }
 
-    /// Returns the token of this acquisition. It is random, and **no fencing token**. For that, see
-    /// [`fence`](Guard::fence).
+    /// Returns the token of this acquisition. It is random, and is **not a fencing token**. For
+    /// that, see [`fence`](Guard::fence).
     pub fn token(&self) -> &Token {
         self.guard.token()
     }
@@ -551,8 +551,8 @@ impl<F> Guard<F> {
     }
 }
 
-/// Removes the fence from the guard's type, for code that takes a plain guard. [`Guard::lease`]
-/// still includes the fence.
+/// Removes [`Fence`] from the guard's type, for code that takes any guard. [`Guard::lease`] still
+/// includes the fencing token.
 impl From<Guard<Fence>> for Guard {
     fn from(guard: Guard<Fence>) -> Self {
         Self {

@@ -62,9 +62,9 @@ impl ReentrantMutex {
     }
 }
 
-/// # Running work with a fence
+/// # Running work with a fencing token
 impl ReentrantMutex<Fence> {
-    /// Works like the unfenced `run`, and also passes the fence to `work`.
+    /// Works like the unfenced `run`, and also passes the fencing token to `work`.
     ///
     /// The work is called only once the lock is held. Threads and child processes that it leaves
     /// running outlive the lock; see
@@ -73,7 +73,7 @@ impl ReentrantMutex<Fence> {
         self.call_fenced(self.wait_for_access()?, work)
     }
 
-    /// Works like the unfenced `try_run`, and also passes the fence to `work`.
+    /// Works like the unfenced `try_run`, and also passes the fencing token to `work`.
     ///
     /// The work is called only once the lock is held. Threads and child processes that it leaves
     /// running outlive the lock; see

@@ -79,9 +79,9 @@ impl Semaphore {
     }
 }
 
-/// # Running work with a fence
+/// # Running work with a fencing token
 impl Semaphore<Fence> {
-    /// Waits for a permit, calls `work` with its slot and fence, and releases it; see
+    /// Waits for a permit, calls `work` with its slot and fencing token, and releases it; see
     /// [`redsync::Semaphore::run`](crate::Semaphore::run) and [`Guard::run`].
     ///
     /// The work is called only once the lock is held. Threads and child processes that it leaves
@@ -240,7 +240,7 @@ impl<F> Permit<F> {
 
 /// # Fencing
 impl Permit<Fence> {
-    /// Returns the fence of each slot, with the slot's number; see
+    /// Returns the fencing token of each slot, with the slot's number; see
     /// [`redsync::Permit::fences`](crate::Permit::fences).
     pub fn fences(&self) -> impl Iterator<Item = (u32, Fence)> {
         let fence = |guard: &Guard<Fence>| Some((guard.name().slot_number()?, guard.fence()));

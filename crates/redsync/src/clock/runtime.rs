@@ -39,6 +39,13 @@ use crate::protocol::Instant;
 /// # Ok(())
 /// # }
 /// ```
+///
+/// Follow two rules in such tests:
+///
+/// * **Let time pass with `tokio::time::sleep`.** `tokio::time::advance` jumps over the renewals,
+///   so advancing past the expiry loses the lock.
+/// * **Await `guard.unlock()` before another client tries the lock.** A dropped guard releases its
+///   lock in the background, so the other client could still find it held.
 #[derive(Clone, Debug)]
 pub struct TokioClock {
     /// Threads outside of this runtime would read the real time.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Why an order was not given. Nothing has changed.
+/// Why a retry, a skip or a pause of a job was refused. Nothing has changed.
 ///
 /// `?` turns it into [`Error::OrderRefused`](crate::Error::OrderRefused):
 ///

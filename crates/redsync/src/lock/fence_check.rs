@@ -7,18 +7,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::error::debug_error;
 use crate::protocol::Fence;
 
-/// Tracks the largest fence that a resource has seen. It refuses reads and writes with smaller
-/// fences, because they come from former holders.
+/// Tracks the largest fencing token that a resource has seen. It refuses reads and writes with
+/// smaller fencing tokens, because they come from former holders.
 ///
 /// The check is lock-free and may be used from any number of threads. It is kept only in memory. If
-/// the resource outlives the process, store the fence with it, and restore it with
+/// the resource outlives the process, store the fencing token with it, and restore it with
 /// [`resumed_at`](FenceCheck::resumed_at).
 ///
 /// The check and the write are not atomic. A write may be delayed after its check, and a later
-/// holder's write may overtake it. If that can happen, compare the fences in the write itself:
-/// under the resource's own lock, in the thread that owns it, or in the database statement. See
-/// `docs/reference/fencing.md` in [the manual](crate#the-manual) for SQL, Redis and HTTP recipes. The
-/// example `paused_holder` shows a late write that is refused.
+/// holder's write may overtake it. If that can happen, compare the fencing tokens in the write
+/// itself: under the resource's own lock, in the thread that owns it, or in the database statement.
+/// For SQL, see `docs/reference/fencing.md` in [the manual](crate#the-manual), and for other
+/// resources, `recipes/fencing.md`. The example `paused_holder` shows a late write that is refused.
 ///
 /// ```
 /// use redsync::{Fence, FenceCheck};
@@ -39,7 +39,7 @@ pub struct FenceCheck {
 }
 
 impl FenceCheck {
-    /// Creates a check that has seen no fence.
+    /// Creates a check that has seen no fencing token.
     pub const fn new() -> Self {
         Self {
             highest: AtomicU64::new(0),
@@ -55,11 +55,11 @@ impl FenceCheck {
         }
     }
 
-    /// Admits a holder with `fence` and stores the fence if it is the largest.
+    /// Admits a holder with `fence` and stores the fencing token if it is the largest.
     ///
     /// # Errors
     ///
-    /// [`StaleFence`] if the check has seen a larger fence.
+    /// [`StaleFence`] if the check has seen a larger fencing token.
     pub fn admit(&self, fence: Fence) -> Result<(), StaleFence> {
         let before = self.highest.fetch_max(fence.as_u64(), Ordering::AcqRel);
         match Fence::new(before) {
@@ -72,13 +72,13 @@ impl FenceCheck {
         }
     }
 
-    /// Admits a reader of an [`RwMutex`](crate::RwMutex) with `fence`, and stores the fence if it
-    /// is the largest. Readers that hold the lock together may have different fences, so only a
-    /// writer's fence can make a reader stale.
+    /// Admits a reader of an [`RwMutex`](crate::RwMutex) with `fence`, and stores the fencing token
+    /// if it is the largest. Readers that hold the lock together may have different fencing tokens,
+    /// so only a writer's fencing token can make a reader stale.
     ///
     /// # Errors
     ///
-    /// [`StaleFence`] if the check has [admitted](Self::admit) a larger fence.
+    /// [`StaleFence`] if the check has [admitted](Self::admit) a larger fencing token.
     pub fn admit_reader(&self, fence: Fence) -> Result<(), StaleFence> {
         self.highest.fetch_max(fence.as_u64(), Ordering::AcqRel);
         match Fence::new(self.written.load(Ordering::Acquire)) {
@@ -87,13 +87,13 @@ impl FenceCheck {
         }
     }
 
-    /// Returns the largest fence so far.
+    /// Returns the largest fencing token so far.
     pub fn highest(&self) -> Option<Fence> {
         Fence::new(self.highest.load(Ordering::Acquire)).ok()
     }
 }
 
-/// The error for a former holder: its fence is smaller than an earlier one.
+/// The error for a former holder: its fencing token is smaller than an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct StaleFence {
     fence: Fence,
@@ -101,12 +101,12 @@ pub struct StaleFence {
 }
 
 impl StaleFence {
-    /// Returns the refused fence.
+    /// Returns the refused fencing token.
     pub const fn fence(&self) -> Fence {
         self.fence
     }
 
-    /// Returns the largest fence so far.
+    /// Returns the largest fencing token so far.
     pub const fn highest(&self) -> Fence {
         self.highest
     }

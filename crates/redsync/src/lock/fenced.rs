@@ -7,8 +7,8 @@ use std::fmt;
 use crate::error::Error;
 use crate::protocol::{Fence, InvalidOption};
 
-/// The type of a guard's fence: `()` for a lock without fences, [`Fence`] for a lock with them. No
-/// other type implements it.
+/// The type of a guard's fencing token: `()` for a lock without fencing tokens, [`Fence`] for a
+/// lock with them. No other type implements it.
 ///
 /// ```
 /// async fn wait_until_free<F: redsync::MaybeFence>(mutex: &redsync::Mutex<F>) -> Result<(), redsync::Error> {

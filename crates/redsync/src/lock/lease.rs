@@ -37,8 +37,8 @@ use crate::protocol::{Expiry, Fence, InvalidOption, LockName, Token};
 ///
 /// **Text.** [`Display`](fmt::Display) and [`FromStr`] use one line without spaces or shell
 /// metacharacters, such as `redsync:8000:orders%3A42:5f1c…@web-2%3A311`. It contains the expiry in
-/// milliseconds (and the lock delay, as in `8000+5000`), the name, the token, and the fence if
-/// there is one. The feature `serde` uses the same line.
+/// milliseconds (and the lock delay, as in `8000+5000`), the name, the token, and the fencing token
+/// if there is one. The feature `serde` uses the same line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lease {
     name: LockName,
@@ -90,7 +90,7 @@ impl Lease {
         })
     }
 
-    /// Adds a fence to the lease.
+    /// Adds a fencing token to the lease.
     #[must_use]
     pub fn with_fence(self, fence: Fence) -> Self {
         Self {
@@ -109,7 +109,7 @@ impl Lease {
         &self.token
     }
 
-    /// Returns the lock's fence, if it was acquired [with one](crate::Mutex::fenced).
+    /// Returns the lock's fencing token, if it was acquired [with one](crate::Mutex::fenced).
     pub const fn fence(&self) -> Option<Fence> {
         self.fence
     }

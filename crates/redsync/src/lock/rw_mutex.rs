@@ -29,22 +29,22 @@ use crate::redsync::Redsync;
 /// **A crashed reader** keeps writers out until its own lease expires, whatever the other readers
 /// do.
 ///
-/// **Other programs.** This is the same lock as the plain lock of that name, and a writer is the
-/// same as [`Redsync::mutex`]. Programs that use Go's redsync, redis-py or node-redlock count as
-/// writers.
+/// **Other programs.** This is the same lock as the mutex of that name, and a writer is the same as
+/// [`Redsync::mutex`]. Programs that use Go's redsync, redis-py or node-redlock count as writers.
 ///
 /// **No upgrade or downgrade.** A reader cannot become a writer: two readers that tried would wait
 /// for each other forever. Release the lock, take it as a writer, and check again what you have
 /// read. A writer that wants to become a reader must also release the lock first.
 ///
 /// **Do not** take the lock twice in one task, not even for reading: if a writer queues in between,
-/// the task and the writer deadlock. For short reads, a plain [`Mutex`] serves just as well.
+/// the task and the writer deadlock. To nest reads, make both calls [re-entrant](Mutex::reentrant).
+/// For short reads, an ordinary [`Mutex`] serves just as well.
 ///
-/// **Fences.** Each writer's [fence](Mutex::fenced) is larger than all before it. Readers that read
-/// together may have the same fence. So a resource keeps two numbers: the largest fence that it has
-/// seen, and the largest fence of a write. It refuses writes below the first and reads below the
-/// second. [`FenceCheck::admit_reader`](crate::FenceCheck::admit_reader) does so inside one
-/// process.
+/// **Fencing tokens.** Each writer's [fencing token](Mutex::fenced) is larger than all before it.
+/// Readers that read together may have the same fencing token. So a resource keeps two numbers: the
+/// largest fencing token that it has seen, and the largest fencing token of a write. It refuses
+/// writes below the first and reads below the second.
+/// [`FenceCheck::admit_reader`](crate::FenceCheck::admit_reader) does so inside one process.
 #[derive(Clone, Debug)]
 #[doc(alias = "RwLock")]
 pub struct RwMutex {

@@ -21,6 +21,10 @@ use crate::wait::Wait;
 /// An unknown key or a bad value is an error that names the key. Under `#[serde(flatten)]`, an unknown key is
 /// ignored, unless the parent has `deny_unknown_fields`.
 ///
+/// The crate envy cannot read the options as a field of another struct. Read them on their own,
+/// with `envy::prefixed("LOCK_").from_env::<LockOptions>()`. You can then set variables such as
+/// `LOCK_EXPIRY=10s` and `LOCK_RESTART_GUARD=true`.
+///
 /// ```
 /// let text = r#"{ "expiry": "30s", "wait": "1m30s", "restart_guard": true }"#;
 /// let options: redsync::LockOptions = serde_json::from_str(text)?;

@@ -38,8 +38,8 @@ pub(crate) use crate::sync::join_all;
 /// guards release in the background.
 ///
 /// **One lock.** [`get`](Guards::get) and [`iter`](Guards::iter) give the [`Guard`] of each lock,
-/// with its token, its lease and its fence. Each lock has a fence of its own: send each resource
-/// the fence of its own lock.
+/// with its token, its lease and its fencing token. Each lock has a fencing token of its own: send
+/// each resource the fencing token of its own lock.
 #[must_use = "guards that are dropped release their locks; bind them with `let _guards =`, \
               because `let _ =` drops them at once"]
 pub struct Guards<F = ()> {
@@ -283,7 +283,7 @@ macro_rules! guards_methods {
             }
         }
 
-        /// Drops the fences from the type, for code that takes any guards. The
+        /// Drops the fencing tokens from the type, for code that takes any guards. The
         /// [leases](Guard::lease) still contain them.
         impl From<Guards<Fence>> for Guards {
             fn from(guards: Guards<Fence>) -> Self {

@@ -33,21 +33,37 @@ use crate::protocol::Fence;
 /// # Ok(()) }
 /// ```
 ///
-/// A call is *nested* if it is polled inside the work of a re-entrant call for the same name, on the
-/// same client or a clone. A task or thread that the work starts is not inside, and waits like any
-/// other caller. So does a plain [`Mutex`].
+/// A call is *nested* if it is polled inside the work of a re-entrant call for the same name, on
+/// the same client or a clone. A task or thread that the work starts is not inside, and waits like
+/// any other caller. So does a [`Mutex`] that is not re-entrant.
 ///
 /// * Only the outermost call acquires and releases the lock, and its options apply. A nested call
 ///   sends no request, and uses only its own [`wait`](Self::wait).
-/// * Nested calls that run side by side take turns, in order. **Plain work beside a nested call takes
-///   no turn,** so the two can overlap. If the outermost call only reads, nested readers work together.
+/// * Nested calls that run side by side take turns, in order. **Code that does not take the lock
+///   does not wait for a turn,** so it can overlap with a nested call. If the outermost call only
+///   reads, nested readers work together.
 /// * A nested future keeps its turn while it is not polled. So a nested call in the body of a loop over a
 ///   `buffered` stream of such calls waits forever, with a warning. Collect the stream first.
 /// * [`lock_all`](crate::Redsync::lock_all), jobs and elections are not re-entrant.
 /// * Turns of different names can deadlock as locks do. Always nest names in the same order.
-/// * A nested fenced call gets the outermost call's fence, and a reader can enter a reader or a writer.
+/// * A nested fenced call gets the outermost call's fencing token, and a reader can enter a reader
+///   or a writer.
 ///
 /// There are no guards, because a guard does not show which work it covers.
+///
+/// # Two locks
+///
+/// If a transfer needs two locks and calls `debit`, nest two re-entrant mutexes in place of
+/// `lock_all`. Take them in the order of their names, so that two transfers cannot deadlock:
+///
+/// ```
+/// use redsync::{Error, Redsync};
+///
+/// async fn transfer(locks: &Redsync, from: &str, to: &str) -> Result<(), Error> {
+///     let [first, second] = [from.min(to), from.max(to)].map(|name| locks.mutex(name).reentrant());
+///     first.run(second.run(async { /* debit and credit */ })).await?
+/// }
+/// ```
 #[derive(Clone, Debug)]
 #[doc(alias = "recursive")]
 pub struct ReentrantMutex<F = ()> {
@@ -158,9 +174,9 @@ impl ReentrantMutex {
     }
 }
 
-/// # Running work with a fence
+/// # Running work with a fencing token
 impl ReentrantMutex<Fence> {
-    /// Works like the unfenced `run`, and passes the fence to `work`.
+    /// Works like the unfenced `run`, and passes the fencing token to `work`.
     ///
     /// The work is called only once the lock is held. Tasks, threads and child processes that it
     /// starts can outlive the lock; see
@@ -168,18 +184,18 @@ impl ReentrantMutex<Fence> {
     ///
     /// # Errors
     ///
-    /// The same as without a fence.
+    /// The same as without a fencing token.
     ///
     /// # Cancel safety
     ///
-    /// The same as without a fence.
+    /// The same as without a fencing token.
     pub async fn run<W: Future>(&self, work: impl FnOnce(Fence) -> W) -> Result<W::Output, Error> {
         let access = Access::wait(self.mutex.clone()).await?;
         let fence = access.fence()?;
         access.run(Box::pin(async { work(fence).await })).await
     }
 
-    /// Works like the unfenced `try_run`, and passes the fence to `work`.
+    /// Works like the unfenced `try_run`, and passes the fencing token to `work`.
     ///
     /// The work is called only once the lock is held. Tasks, threads and child processes that it
     /// starts can outlive the lock; see
@@ -187,11 +203,11 @@ impl ReentrantMutex<Fence> {
     ///
     /// # Errors
     ///
-    /// The same as without a fence.
+    /// The same as without a fencing token.
     ///
     /// # Cancel safety
     ///
-    /// The same as without a fence.
+    /// The same as without a fencing token.
     pub async fn try_run<W: Future>(
         &self,
         work: impl FnOnce(Fence) -> W,
@@ -206,7 +222,7 @@ impl ReentrantMutex<Fence> {
             .map(Some)
     }
 
-    /// Works like the unfenced `run_blocking`, and also passes the fence to `work`.
+    /// Works like the unfenced `run_blocking`, and also passes the fencing token to `work`.
     ///
     /// The work is called only once the lock is held. Threads and child processes that it leaves
     /// running outlive the lock; see
@@ -214,11 +230,11 @@ impl ReentrantMutex<Fence> {
     ///
     /// # Errors
     ///
-    /// The same as without a fence.
+    /// The same as without a fencing token.
     ///
     /// # Cancel safety
     ///
-    /// The same as without a fence.
+    /// The same as without a fencing token.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(Fence, &LostSignal) -> T + Send + 'static,

@@ -105,10 +105,10 @@ impl LockAll {
     }
 }
 
-/// # Running work with fences
+/// # Running work with fencing tokens
 impl LockAll<Fence> {
-    /// Works like the unfenced `run`, but passes each lock's fence to the work, keyed by the lock's
-    /// name.
+    /// Works like the unfenced `run`, but passes each lock's fencing token to the work, keyed by
+    /// the lock's name.
     ///
     /// ```
     /// # #[tokio::main(flavor = "current_thread")]
@@ -149,8 +149,8 @@ impl LockAll<Fence> {
         guards.run_and_release(pinned!(work(fences))).await
     }
 
-    /// Works like the unfenced `try_run`, but passes each lock's fence to the work, keyed by the
-    /// lock's name.
+    /// Works like the unfenced `try_run`, but passes each lock's fencing token to the work, keyed
+    /// by the lock's name.
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let all = redsync.lock_all(names).fenced();` and `all.try_run(work)`.
@@ -180,8 +180,8 @@ impl LockAll<Fence> {
         Ok(Some(guards.run_and_release(pinned!(work(fences))).await?))
     }
 
-    /// Works like the unfenced `run_blocking`, but also passes each lock's fence to the work, keyed
-    /// by the lock's name.
+    /// Works like the unfenced `run_blocking`, but also passes each lock's fencing token to the
+    /// work, keyed by the lock's name.
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let all = redsync.lock_all(names).fenced();` and `all.run_blocking(work)`.
@@ -308,9 +308,9 @@ impl Semaphore {
     }
 }
 
-/// # Running work with a fence
+/// # Running work with a fencing token
 impl Semaphore<Fence> {
-    /// Works like the unfenced `run`, but passes the slot and its fence to the work:
+    /// Works like the unfenced `run`, but passes the slot and its fencing token to the work:
     /// `run(|slot, fence| async move { … })`.
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
@@ -337,7 +337,7 @@ impl Semaphore<Fence> {
         guards.run_and_release(pinned!(work(slot, fence))).await
     }
 
-    /// Works like the unfenced `try_run`, but passes the slot and its fence to the work.
+    /// Works like the unfenced `try_run`, but passes the slot and its fencing token to the work.
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let pool = redsync.semaphore(name, slots).fenced();` and `pool.try_run(work)`.
@@ -370,7 +370,8 @@ impl Semaphore<Fence> {
             .map(Some)
     }
 
-    /// Works like the unfenced `run_blocking`, but also passes the slot and its fence to the work.
+    /// Works like the unfenced `run_blocking`, but also passes the slot and its fencing token to
+    /// the work.
     ///
     /// The future borrows `self`, so in `select!` or `join!` it takes two lines:
     /// `let pool = redsync.semaphore(name, slots).fenced();` and `pool.run_blocking(work)`.

@@ -41,20 +41,20 @@ use crate::redsync::Redsync;
 ///
 /// **A semaphore does not serialise anything.** It limits the load on something that several
 /// callers may use at once, such as a slow service or a licence for three seats. To protect data,
-/// use a [`Mutex`].
+/// use a [`Mutex`]. Nor is it a rate limiter: it does not control how often callers work.
 ///
 /// **Slots.** There are 1 to 256. Each permit is one of them, and no two callers hold the same one
 /// at a time. A permit [has a number](Permit::slot), starting at 0: use it to choose a port, a
 /// directory or an account.
 ///
 /// **The same number everywhere.** All callers must give the same number of slots. The nodes keep
-/// it for as long as there are permits, and for about one expiry more. Until then, a caller with another
-/// number gets an [`Error::InvalidOption`] that names both numbers.
+/// it for as long as there are permits, and for about one expiry more. Until then, a caller with
+/// another number gets an [`Error::InvalidOption`] that names both numbers. To change the number,
+/// stop all callers and wait for one expiry, or use a new name. While both names are in use, their
+/// limits add up. A forced unlock does not resize a semaphore that is in use.
 ///
 /// **Order.** Callers get permits in the order of arrival. One that wants several at once keeps
-/// those behind it waiting. A slot passes to the next caller in about two round trips. However,
-/// waiters are admitted one at a time if the server cannot notify them, if you supply the
-/// connection, or if the node takes no [offers](crate::node::Node::offer).
+/// those behind it waiting.
 ///
 /// **Crashes.** If a holder crashes, its slot is free after its expiry. If a waiter crashes, free
 /// slots may stay unused for up to 3 s, or for the expiry if that is shorter.
@@ -66,6 +66,23 @@ use crate::redsync::Redsync;
 /// for a [`Mutex`]. While someone holds such a mutex, new callers wait even though slots are free,
 /// and only a try still gets a slot. The mutex does not exclude callers that already have a permit,
 /// and `redsync status` shows its holder as a waiter.
+///
+/// # Throughput
+///
+/// After a caller releases a slot, the next caller needs two round trips to get it, or three on
+/// servers that can fail over. With K slots, throughput is at most K / (work time + those round
+/// trips).
+///
+/// Waiters are admitted one at a time, and so more slowly, in the following cases. When such a
+/// caller is first in the queue, it also delays the callers behind it.
+///
+/// * The caller uses [`acquire_many`](Semaphore::acquire_many), [`barging`](Semaphore::barging) or
+///   its own [`token_fn`](Semaphore::token_fn).
+/// * The server has no Pub/Sub or is behind a proxy, or you supply the connection.
+/// * The node takes no [offers](crate::node::Node::offer), as with `sqlite://`.
+///
+/// If the Redis user's ACL key pattern is just the semaphore's name, such as `~render`, also allow
+/// `~{render*}:redsync:*`. Otherwise, acquiring needs extra requests.
 #[derive(Clone)]
 pub struct Semaphore<F = ()> {
     /// The lock of the semaphore's own name, with the options for its slots.
@@ -255,10 +272,10 @@ impl<F: MaybeFence> Semaphore<F> {
 impl Semaphore {
     /// Adds a [`Fence`] to each slot of a permit; see [`Mutex::fenced`].
     ///
-    /// **A fence orders the holders of one slot only.** The fences of two slots say nothing about
-    /// each other. So a resource must compare them for each slot, by the pair of
-    /// [slot](Permit::slot) and fence. It can then reject a late write of a former holder of that
-    /// slot.
+    /// **A fencing token orders the holders of one slot only.** The fencing tokens of two slots say
+    /// nothing about each other. So a resource must compare them for each slot, by the pair of
+    /// [slot](Permit::slot) and fencing token. It can then reject a late write of a former holder
+    /// of that slot.
     pub fn fenced(self) -> Semaphore<Fence> {
         Semaphore {
             mutex: self.mutex.fenced(),
@@ -371,8 +388,8 @@ impl<F> Permit<F> {
 
 /// # Fencing
 impl Permit<Fence> {
-    /// Returns each slot's number and fence, as `(slot, fence)`. A fence orders the holders of
-    /// **that slot only**; see [`Semaphore::fenced`].
+    /// Returns each slot's number and fencing token, as `(slot, fence)`. A fencing token orders the
+    /// holders of **that slot only**; see [`Semaphore::fenced`].
     pub fn fences(&self) -> impl Iterator<Item = (u32, Fence)> {
         let fence = |guard: &Guard<Fence>| Some((guard.name().slot_number()?, guard.fence()));
         self.guards.iter().filter_map(fence)

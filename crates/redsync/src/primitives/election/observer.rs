@@ -36,7 +36,8 @@ use crate::redsync::Redsync;
 /// late, and up to a second later still if a node hangs.
 ///
 /// **The answer may be out of date** when it arrives. Use it to find the leader, for example its
-/// address. To decide who may write, let the resource compare [terms](crate::Leadership::term).
+/// address, and retry a request that the reported leader does not serve. To decide who may write,
+/// let the resource compare [terms](crate::Leadership::term).
 #[derive(Clone, Debug)]
 #[must_use = "an observer asks nothing until `next` is awaited"]
 pub struct Observer {
@@ -60,7 +61,7 @@ pub enum LeaderState {
     Vacant,
     /// No majority of nodes agrees: too few answer, or the leader is changing. It is also the
     /// answer if the holder's term is no larger than that of an earlier leader that this observer
-    /// has seen. Then the holder took the lock without a fence, or nodes have lost data.
+    /// has seen. Then the holder took the lock without a fencing token, or nodes have lost data.
     Unknown,
 }
 
