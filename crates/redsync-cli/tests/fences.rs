@@ -350,11 +350,11 @@ fn the_documented_script_rejects_a_late_write_of_a_former_holder() {
     }
 }
 
-/// The script in `docs/reference/fencing.md`.
+/// The script in `recipes/fencing.md`.
 fn recipe() -> String {
     let page = fs::read_to_string(concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../../docs/reference/fencing.md"
+        "/../../recipes/fencing.md"
     ))
     .unwrap();
     let (_, from) = page

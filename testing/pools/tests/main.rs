@@ -70,7 +70,7 @@ fn node(name: &str, pool: deadpool_redis::Pool) -> RedisNode {
 
 #[test]
 fn the_manual_shows_the_function_that_these_tests_use() {
-    let page = include_str!("../../../docs/reference/library.md");
+    let page = include_str!("../../../recipes/patterns.md");
     let (_, function) = page.split_once("fn node(").unwrap();
     let (function, _) = function.split_once("\n\n").unwrap();
 

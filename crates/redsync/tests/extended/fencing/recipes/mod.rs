@@ -1,6 +1,6 @@
-//! The recipes of `docs/reference/fencing.md`, taken from the text of the page. Each admits holders in order
-//! and any number of times. Each refuses the reads and writes of earlier holders, also under
-//! concurrency.
+//! The recipes of `docs/reference/fencing.md` and `recipes/fencing.md`, taken from the text of the
+//! pages. Each admits holders in order and any number of times. Each refuses the reads and writes
+//! of earlier holders, also under concurrency.
 
 mod claims;
 mod engine;

@@ -1,6 +1,9 @@
-//! The code blocks of the page.
+//! The code blocks of the two pages.
 
-const PAGE: &str = include_str!("../../../../../../docs/reference/fencing.md");
+const PAGES: [&str; 2] = [
+    include_str!("../../../../../../docs/reference/fencing.md"),
+    include_str!("../../../../../../recipes/fencing.md"),
+];
 
 /// Returns the only block in `language` that begins with `start`.
 #[track_caller]
@@ -18,9 +21,9 @@ pub(crate) fn block(language: &str, start: &str) -> &'static str {
 
 fn blocks() -> impl Iterator<Item = (&'static str, &'static str)> {
     // Every second part is a code block.
-    PAGE.split("```")
-        .skip(1)
-        .step_by(2)
+    PAGES
+        .into_iter()
+        .flat_map(|page| page.split("```").skip(1).step_by(2))
         .map(|block| block.split_once('\n').expect("a language, and the code"))
 }
 
