@@ -11,18 +11,43 @@ use crate::support::Machine;
 fn each_topic_is_plain_text_that_needs_no_nodes_and_no_other_page() {
     let machine = Machine::with_urls("no such URL");
     let listed = machine.redsync(["explain"]);
-    for topic in Topic::ALL.map(Topic::name) {
-        listed.stdout_has(&format!("redsync explain {topic} "));
+    for topic in Topic::ALL {
+        listed.stdout_has(&format!("redsync explain {} ", topic.name()));
 
-        let outcome = machine.redsync(["explain", topic]);
+        let outcome = machine.redsync(["explain", topic.name()]);
 
         outcome.exits(0);
-        outcome.stdout_has(" SET ");
+        outcome.stdout_has(command_of(topic));
         for markup in ["](", "**", "```", ".md", "\n#", "\n|"] {
             outcome.stdout_lacks(markup);
         }
         let is_narrow = |line: &str| line.len() < 80;
         assert!(outcome.stdout.lines().all(is_narrow), "{}", outcome.stdout);
+    }
+}
+
+/// Returns a part of a command that the topic's procedure must give.
+fn command_of(topic: Topic) -> &'static str {
+    match topic {
+        Topic::Nodes => "redsync ls -v",
+        Topic::Maintenance => "SENTINEL FAILOVER",
+        Topic::Resharding => " SETSLOT ",
+        _ => " SET ",
+    }
+}
+
+/// The plain text drops any other target.
+#[test]
+fn each_link_of_a_topic_leads_to_a_topic() {
+    let files = Topic::ALL.map(|topic| format!("{}.md", topic.name()));
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("manual");
+    for file in &files {
+        let text = fs::read_to_string(folder.join(file)).unwrap();
+
+        for rest in text.split("](").skip(1) {
+            let (target, _) = rest.split_once(')').unwrap();
+            assert!(files.iter().any(|it| it == target), "{file}: {target}");
+        }
     }
 }
 
@@ -56,8 +81,7 @@ fn a_wrong_topic_cannot_reorder_the_line() {
 
 #[test]
 fn the_help_the_manual_and_the_completions_know_the_topics() {
-    let troubleshooting =
-        fs::read_to_string(Path::new(ROOT).join("docs/troubleshooting.md")).unwrap();
+    let production = fs::read_to_string(Path::new(ROOT).join("docs/production.md")).unwrap();
     for topic in Topic::ALL.map(Topic::name) {
         for words in [
             "explain --help",
@@ -68,10 +92,7 @@ fn the_help_the_manual_and_the_completions_know_the_topics() {
         ] {
             Machine::new().redsync(words.split(' ')).stdout_has(topic);
         }
-        assert!(
-            troubleshooting.contains(&format!("| `{topic}` | [")),
-            "{topic}"
-        );
+        assert!(production.contains(&format!("| `{topic}` | [")), "{topic}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Follows each procedure of `docs/reference/changing-servers.md` and `docs/reference/resharding.md` while a fleet works. For each, a control
+//! Follows each procedure of `redsync explain nodes` and `redsync explain resharding` while a fleet works. For each, a control
 //! takes the obvious way instead, and shows its harm.
 
 mod fleet;

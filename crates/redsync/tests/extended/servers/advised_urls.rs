@@ -1,4 +1,4 @@
-//! Each URL in the manual's table of providers, on that provider's imitation. Most imitations have no TLS,
+//! Each URL in the manual's tables of providers, on that provider's imitation. Most imitations have no TLS,
 //! so they get `redis://` in place of `rediss://`, and no `ca=`.
 
 use std::fs;
@@ -11,47 +11,49 @@ use redsync_testkit::{Imitation, Provider, secs, temporary_directory};
 
 use crate::support::{assert_taken, patient_builder};
 
+const SERVERS: &str = include_str!("../../../../../docs/reference/servers.md");
+const INTERNALS: &str = include_str!("../../../../../docs/internals/servers.md");
+const HEADING: &str = "| service | URL | failover guard |";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn each_advised_url_grants_a_lock_and_has_the_failover_guard_if_its_row_says_so() {
-    let rows = rows_of(
-        include_str!("../../../../../docs/reference/servers.md"),
-        "| service | URL |",
-    );
+    let rows = [rows_of(SERVERS, HEADING), rows_of(INTERNALS, HEADING)].concat();
     assert!(rows.len() > 20);
 
     for row in rows {
-        let [service, url, _, guard, ..] = row[..] else {
+        let [service, url, guard, ..] = row[..] else {
             panic!("{row:?}");
         };
         if ["do not use", "not recommended"].contains(&url) {
             continue;
         }
-        for provider in providers_of(service) {
-            println!("{service}, on {provider:?}");
-            let (imitation, directory) = (provider.start(), temporary_directory());
-            let url = fill_in(url.trim_matches('`'), &imitation, directory.path());
-            assert_works(&url, &imitation, guard == "yes").await;
+
+        let url = url.trim_matches('`');
+        assert_works_on(service, url, guard == "on").await;
+        if guard == "optional" {
+            let separator = if url.contains('?') { '&' } else { '?' };
+            assert_works_on(service, &format!("{url}{separator}failover=on"), true).await;
         }
     }
 }
 
+/// Only `docs/production.md` says when to add that parameter.
 #[test]
-fn the_guide_repeats_rows_of_that_table() {
-    let table = rows_of(
-        include_str!("../../../../../docs/reference/servers.md"),
-        "| service | URL |",
-    );
-    let guide = include_str!("../../../../../docs/guides/managed-redis.md");
+fn no_advised_url_turns_the_failover_guard_on_by_a_parameter() {
+    let rows = rows_of(SERVERS, HEADING);
 
-    for row in rows_of(guide, "| service | URL |") {
-        // The guide begins with a plain URL.
-        let is_same = |full: &Vec<&str>| {
-            let plain = full[1]
-                .replace("failover=on&", "")
-                .replace("?failover=on", "");
-            [full[0], &plain, &full[3].replace("yes", "possible")] == row[..3]
-        };
-        assert!(table.iter().any(is_same), "{row:?}");
+    assert!(rows.iter().any(|row| row[2] == "optional"));
+    for row in rows {
+        assert!(!row[1].contains("failover=on"), "{row:?}");
+    }
+}
+
+async fn assert_works_on(service: &str, advised: &str, has_guard: bool) {
+    for provider in providers_of(service) {
+        println!("{service}: {advised}, on {provider:?}");
+        let (imitation, directory) = (provider.start(), temporary_directory());
+        let url = fill_in(advised, &imitation, directory.path());
+        assert_works(&url, &imitation, has_guard).await;
     }
 }
 
@@ -98,8 +100,7 @@ fn providers_of(service: &str) -> Vec<Provider> {
         "Kvrocks" => vec![Kvrocks],
         "Dragonfly" => vec![Dragonfly],
         "twemproxy" => vec![Twemproxy],
-        "Envoy" => vec![Envoy],
-        "Predixy" => vec![Predixy],
+        "Envoy" => vec![Envoy, Predixy],
         "miniredis" => vec![Miniredis],
         "fakeredis" => vec![Fakeredis],
         // They pass bytes on, and have no URL of their own.

@@ -7,7 +7,7 @@
 //! younger marker at any time, because other slots move too.
 //!
 //! The decisions are those of `redsync_proto::young_marker`. A mutant falsifies one of their inputs.
-//! The worlds leave out the holes that `docs/reference/resharding.md` states. No server takes over a dead shard's
+//! The worlds leave out the holes that `redsync explain resharding` states. No server takes over a dead shard's
 //! slots without their keys, and `is_hole` has the others.
 //!
 //! `cluster` has what servers and operators do, and `clients` what the clients conclude.
