@@ -59,12 +59,11 @@ fn the_page_and_the_help_give_the_same_defaults() {
         assert_eq!(shown.as_deref().unwrap_or("off"), *default, "{option}");
     }
 
-    let on_other_pages = "--and --command --exclusive --help --json --machine --node --permits \
-                          --quiet --shared --slots --verbose";
-    assert_eq!(
-        Vec::from_iter(in_help.into_keys()).join(" "),
-        on_other_pages
-    );
+    // The page has the options that the library and the command share.
+    let only_in_help = "--and --ask-signal --command --conflict-exit-code --exclusive --help \
+                        --json --machine --no-fence --node --on-lost --permits --quiet --shared \
+                        --signal-command-only --slots --try --verbose --warn-signal";
+    assert_eq!(Vec::from_iter(in_help.into_keys()).join(" "), only_in_help);
 }
 
 /// Returns the default of each option that has a name in this column of the page's tables.

@@ -18,7 +18,8 @@ use crate::version;
 /// lock expires.
 ///
 /// Without --node, REDSYNC_NODES or /etc/redsync/nodes, redsync uses a local file. Other users and
-/// other machines can then still run the job at the same time.
+/// other machines can then still run the job at the same time, so `once` and `lead` refuse to
+/// start.
 #[derive(Debug, Parser)]
 #[command(
     name = "redsync",
@@ -47,10 +48,13 @@ pub(crate) enum Command {
     /// 30s away (less for a job that runs more often than every five minutes). If the job has
     /// already run for that time, redsync prints who ran it, unless you pass --quiet.
     ///
-    /// The nodes keep a record of the last run, which `redsync jobs` shows. This
-    /// machine keeps a copy, in case they lose it. To retry a failed run, repeat the `once` command,
-    /// after `redsync jobs --retry` if it has --at-most-once. To
-    /// repeat a run that is already on record, use `redsync run NAME -- COMMAND`.
+    /// The nodes keep a record of the last run, which `redsync jobs` shows. In case they lose it,
+    /// this machine also keeps a local record. Unless you pass --at-most-once, redsync ignores the
+    /// local record if the servers are on loopback or the restart guard is turned off.
+    ///
+    /// To retry a failed run, repeat the `once` command. If it has --at-most-once, run `redsync
+    /// jobs --retry NAME` first. To repeat a run that has succeeded, use `redsync run NAME --
+    /// COMMAND`.
     #[command(
         override_usage = "redsync once [OPTIONS] --schedule CRON NAME [--] COMMAND [ARGS]...\n       \
                           redsync once [OPTIONS] --every DUR NAME [--] COMMAND [ARGS]...",
@@ -62,13 +66,14 @@ pub(crate) enum Command {
     ///
     /// A job is failed if an attempt failed or crashed, and none has succeeded since. It is overdue
     /// if it has not started within --grace of its scheduled time. It is unknown if the nodes have
-    /// lost the outcome of its last time. Such jobs are listed first.
+    /// lost the outcome of its last scheduled run. Such jobs are listed first.
     ///
     /// The list includes jobs from `once --schedule` and from the library, but not from `once
     /// --every`. A job disappears if the nodes lose their data, or 30 days after it was next due. A
     /// monitor should therefore name the jobs that it expects.
     ///
-    /// A retry, a skip and a pause hold on all machines. All but a skip also work with --every.
+    /// A retry, a skip or a pause applies to all machines. A job with --every can be retried or
+    /// paused, but not skipped.
     Jobs(JobsArgs),
     /// Print the next times at which a cron schedule is due
     ///
@@ -138,14 +143,21 @@ pub(crate) enum Command {
     /// for each `event`: held (with `fence`, `expiry_ms` and `scope`), at_risk, renewed (no longer
     /// at risk) or lost.
     ///
-    /// Begin your work after held. After lost, you have `valid_for_ms` to stop. If stdout closes,
-    /// treat the lock as lost too.
+    /// Begin your work after held. After lost, you have `valid_for_ms` to stop, which is at most a
+    /// sixth of the expiry or 2s, whichever is shorter. If stdout closes, treat the lock as lost
+    /// too. If you stop reading and the pipe fills up, redsync drops events.
     ///
     /// To release the lock, write the line `release` to redsync's stdin. Closing stdin also works,
-    /// but is less reliable, because a child of your program may keep the pipe open.
+    /// but is less reliable, because a child of your program may keep the pipe open. With
+    /// --lock-delay, closing stdin without writing anything counts as a crash, so the delay
+    /// applies.
     ///
-    /// stdin must be a pipe, a socket or a terminal. A signal cancels the wait for the lock, but
-    /// releases a held lock only if stdin is a terminal.
+    /// If the nodes do not respond to the release, redsync warns, leaves the lock to expire, and
+    /// still exits with 0. It also leaves the lock to expire when it exits with 74.
+    ///
+    /// stdin must be a pipe, a socket or a terminal. SIGTERM, SIGINT or SIGHUP cancels the wait for
+    /// the lock. Once redsync holds the lock, it keeps it after these signals so that your program
+    /// can finish, unless stdin is a terminal.
     #[command(override_usage = "redsync hold [OPTIONS] NAME")]
     Hold(HoldArgs),
     /// Take a lock and print a lease for `extend` and `unlock`
@@ -164,7 +176,7 @@ pub(crate) enum Command {
     /// Renew a lock that you took with `lock`
     ///
     /// This resets the lock's TTL to its full expiry, and prints the lease again. It fails if the
-    /// lock has already expired.
+    /// lock has already expired, and does not wait for nodes that are down.
     Extend(ExtendArgs),
     /// Release a lock, or take it from its holder with --force
     ///
@@ -197,20 +209,28 @@ pub(crate) enum Command {
     /// List held locks with their holders and waiters
     ///
     /// Each line shows a lock's name, its holder, how long ago the holder requested it, the time
-    /// left, the latest fencing token, and the waiters. redsync scans the keys in small steps, so
-    /// it does not block the server.
+    /// left, the latest fencing token, and the waiters.
+    ///
+    /// redsync scans the keys in small steps, so it does not block the server. That is slow on a
+    /// server with many keys, but a pattern makes it cheaper. redsync lists up to 100,000 locks,
+    /// and may miss one that changes during the scan.
     ///
     /// A lock is listed if one client holds it on a majority of nodes; -v also lists the others.
     /// The run records of `once` appear only with --all, -v, --json, or a pattern that contains
     /// `:done`.
+    ///
+    /// The pattern `NAME*` also lists the held slots of the semaphore NAME. Without a pattern,
+    /// redsync also shows its size, and requests from `redsync ask`.
     Ls(LsArgs),
     /// Show who holds a lock and who is waiting for it
     ///
     /// The time shown is when the holder requested the lock, by its own clock, so it includes any
-    /// time spent waiting. Other libraries do not record this time. For a `once` job, redsync also
-    /// shows the last run. With --json or --exit-code, it leaves out the runs of `once --every`.
+    /// time spent waiting. Other libraries do not record this time.
     ///
-    /// With --json, `state` is free, held, withheld (free, but restarted nodes cannot vote yet),
+    /// For a `once` job, redsync also shows the last run. To find that of `once --every`, it scans
+    /// the keys for at most 2s, except with --json or --exit-code.
+    ///
+    /// With --json, `state` is free, held, withheld (free, but too many nodes are in quarantine),
     /// contended (not free, but no client has a majority) or unknown.
     ///
     /// For a semaphore (`run --slots`), redsync shows the holder of each slot, and the waiters.
@@ -237,8 +257,14 @@ pub(crate) enum Command {
     Doctor(DoctorArgs),
     /// Print the procedure for a change to the servers
     ///
-    /// Advice that changes a server ends with its topic, as in "(redsync explain eviction)". Without
-    /// a topic, redsync lists them. It does not contact any node.
+    /// When a message advises you to change a server's settings, it ends with the topic to read, as
+    /// in "(redsync explain eviction)".
+    ///
+    /// Three topics cover planned work: `nodes` for adding, removing or moving a node,
+    /// `maintenance` for failing over, restarting or backing up a server, and `resharding` for
+    /// moving a cluster's hash slots.
+    ///
+    /// Without a topic, redsync lists them all. It does not contact any node.
     Explain {
         /// The change to explain
         #[arg(value_parser = topic_parser())]

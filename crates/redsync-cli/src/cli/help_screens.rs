@@ -12,7 +12,8 @@ use crate::cli::commands::Cli;
 use crate::cli::options::{CONNECTION, WAITING};
 use crate::exit::codes;
 use crate::help::{
-    DURATIONS, Example, Group, MAIN_EXAMPLES, TOPICS, Table, Topic, VARIABLES_READ, VARIABLES_SET,
+    DURATIONS, Example, Group, MAIN_EXAMPLES, ON_CALENDAR, SAMPLE_SCHEDULES, SCHEDULE_RULES,
+    Section, TOPICS, Table, Topic, VARIABLES_READ, VARIABLES_SET,
 };
 
 /// Returns a definition of the command line that prints the help that `words` ask for.
@@ -96,7 +97,9 @@ fn main_long_help(cli: Command) -> Command {
 /// `redsync COMMAND -h`
 fn short_help(command: Command, topic: &Topic) -> Command {
     let mut parts = vec![examples(&topic.examples[..1], topic.situation)];
-    if topic.uses_nodes() {
+    if ["once", "lead"].contains(&topic.name) {
+        parts.push(NEEDS_NODES.to_owned());
+    } else if topic.uses_nodes() {
         parts.push(NO_NODES.to_owned());
     }
     if command
@@ -126,7 +129,13 @@ fn long_help(mut command: Command, topic: &Topic) -> Command {
             None | Some(WAITING) => option,
             Some(_) => without_details(option),
         });
-        sections.push("`redsync run --help` explains the options from Holding on.\n".to_owned());
+        sections.push(SHARED_OPTIONS.to_owned());
+    }
+    if topic.name == "schedule" {
+        let (title, rules) = SCHEDULE_RULES;
+        sections.push(two_columns(SAMPLE_SCHEDULES));
+        sections.push(variables(title, &[rules]));
+        sections.push(two_columns(ON_CALENDAR));
     }
     if command.get_arguments().any(takes_duration) {
         sections.push(format!("{DURATIONS}\n"));
@@ -227,6 +236,17 @@ fn variables(title: &str, tables: &[Table]) -> String {
     text
 }
 
+/// Lays out a table whose rows each fit on one line.
+fn two_columns((title, rows): Section) -> String {
+    let width = rows.iter().map(|(word, _)| word.len()).max().unwrap_or(0);
+
+    let mut text = heading(title);
+    for (word, meaning) in rows {
+        let _ = writeln!(text, "  {word:<width$}  {meaning}");
+    }
+    text
+}
+
 fn exit_codes(codes: Table) -> String {
     let mut text = heading("Exit codes");
     for (code, meaning) in codes {
@@ -252,5 +272,11 @@ const SET_HEADING: &str = "Variables set for the command";
 
 const NO_NODES: &str = "Without --node, REDSYNC_NODES or /etc/redsync/nodes, locks apply only to \
                         this user on this machine.";
+
+const NEEDS_NODES: &str = "Without --node, REDSYNC_NODES or /etc/redsync/nodes, redsync exits with \
+                           64. If you have only one machine, pass --machine.";
+
+const SHARED_OPTIONS: &str =
+    "For more on the options that `run` also has, see `redsync run --help`.\n";
 
 const MAN_PAGE: &str = "For the full reference, run `man redsync` or `redsync man | man -l -`.";

@@ -10,7 +10,8 @@ use clap_mangen::Man;
 use crate::cli::Cli;
 use crate::exit::{Exit, codes};
 use crate::help::{
-    DURATIONS, Example, FILES, MORE_EXAMPLES, Row, SEE_ALSO, SUPERVISION, TOPICS, Topic,
+    DURATIONS, Example, FILES, LOCAL_STORES, MORE_EXAMPLES, MORE_UNITS, ON_CALENDAR, Row,
+    SAMPLE_SCHEDULES, SCHEDULE_RULES, SEE_ALSO, SUBSECTIONS, Section, TOPICS, Topic,
     VARIABLES_READ, VARIABLES_SET,
 };
 use crate::report::{Failure, print};
@@ -49,9 +50,18 @@ fn render() -> io::Result<String> {
             page.push_str(&subsection_end(topic));
         }
     }
-    page.push_str(".SS \"How run, once and lead supervise the command\"\n");
-    page.push_str(&table(SUPERVISION));
-    let _ = write!(page, ".SS Durations\n{}\n", escaped(DURATIONS));
+    page.push_str(&titled_tables(SUBSECTIONS));
+    page.push_str(&titled_tables(&[
+        SAMPLE_SCHEDULES,
+        SCHEDULE_RULES,
+        ON_CALENDAR,
+    ]));
+    let _ = write!(
+        page,
+        ".SS Durations\n{}\n{}\n",
+        escaped(DURATIONS),
+        escaped(MORE_UNITS)
+    );
 
     page.push_str(".SH \"EXIT STATUS\"\n");
     page.push_str(&table(codes::ALL));
@@ -63,6 +73,7 @@ fn render() -> io::Result<String> {
 
     page.push_str(".SH \"FILES\"\n");
     page.push_str(&table(FILES));
+    page.push_str(&titled_tables(&[LOCAL_STORES]));
 
     page.push_str(".SH EXAMPLES\n");
     for topic in topics.iter().filter(|topic| topic.situation.is_none()) {
@@ -151,6 +162,15 @@ fn subsection_end(topic: &Topic) -> String {
     if let Some(situation) = topic.situation {
         let _ = writeln!(text, ".PP\nExamples, {}:", escaped(situation));
         text.push_str(&examples(topic.examples));
+    }
+    text
+}
+
+/// Renders each table as a subsection.
+fn titled_tables(sections: &[Section]) -> String {
+    let mut text = String::new();
+    for (title, rows) in sections {
+        let _ = write!(text, ".SS \"{}\"\n{}", escaped(title), table(rows));
     }
     text
 }

@@ -2,10 +2,12 @@
 //! plain data, so that `--help` and the manual page can each lay them out in their own way.
 
 mod man_sections;
+mod schedules;
 mod topics;
 mod variables;
 
-pub(crate) use man_sections::{FILES, SEE_ALSO, SUPERVISION};
+pub(crate) use man_sections::{FILES, LOCAL_STORES, MORE_UNITS, SEE_ALSO, SUBSECTIONS};
+pub(crate) use schedules::{ON_CALENDAR, SAMPLE_SCHEDULES, SCHEDULE_RULES};
 pub(crate) use topics::{MAIN_EXAMPLES, MORE_EXAMPLES, TOPICS};
 pub(crate) use variables::{VARIABLES_READ, VARIABLES_SET};
 
@@ -13,6 +15,9 @@ pub(crate) use variables::{VARIABLES_READ, VARIABLES_SET};
 pub(crate) type Row = (&'static str, &'static str);
 
 pub(crate) type Table = &'static [Row];
+
+/// A table and its title.
+pub(crate) type Section = (&'static str, Table);
 
 /// What the help says about one subcommand, besides its description and options.
 pub(crate) struct Topic {

@@ -49,8 +49,8 @@ const ONCE: Topic = Topic {
     examples: &[
         NIGHTLY_REPORT,
         Example {
-            purpose: "Clean up once an hour, however often this is called. If the nodes may\n\
-                      have forgotten the last run, clean up anyway.",
+            purpose: "Clean up about once an hour, however often this is called. If the nodes\n\
+                      may have forgotten the last run, clean up anyway.",
             script: "redsync once --every 1h --unknown run cleanup -- make clean",
         },
     ],
@@ -65,7 +65,7 @@ const ONCE: Topic = Topic {
         codes::USAGE,
         (
             "69",
-            "Too few nodes can vote, or they may have forgotten the last run.",
+            "Too few nodes responded, too many restarted, or the run is in doubt.",
         ),
         codes::NO_STORE,
         codes::LOST,
@@ -200,8 +200,8 @@ const LOCK: Topic = Topic {
     group: Group::Hold,
     situation: None,
     examples: &[Example {
-        purpose: "Hold a lock until the script exits, for at most an hour. If your server\n\
-                  can fail over, --max-expiry limits --expiry to 10s: use `run` instead.",
+        purpose: "Hold a lock until the script exits, for at most an hour. With the\n\
+                  failover guard, --expiry is limited to 10s, so use `run` instead.",
         script: "lease=$(redsync lock deploy --expiry 1h --wait 1m) || exit\n\
                  trap 'redsync unlock \"$lease\" || exit 1' EXIT\n\
                  ./deploy && ./smoke-test",
@@ -487,10 +487,16 @@ const EXPLAIN: Topic = Topic {
     name: "explain",
     group: Group::Inspect,
     situation: None,
-    examples: &[Example {
-        purpose: "Read how to turn on persistence without losing data.",
-        script: "redsync explain persistence",
-    }],
+    examples: &[
+        Example {
+            purpose: "Read how to turn on persistence without losing data.",
+            script: "redsync explain persistence",
+        },
+        Example {
+            purpose: "Read how to add, remove or move a node.",
+            script: "redsync explain nodes",
+        },
+    ],
     reads: &[],
     sets: &[],
     exit_codes: &[

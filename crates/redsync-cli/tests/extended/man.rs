@@ -81,7 +81,7 @@ fn the_help_and_the_docs_list_the_same_exit_codes() {
 #[test]
 fn the_manual_page_and_the_docs_agree_on_signals() {
     let page = Machine::new().redsync(["man"]).stdout;
-    let docs = include_str!("../../../../docs/reference/signals.md");
+    let docs = include_str!("../../../../docs/reference/command.md");
 
     let groups = first_column(docs, "| signal |");
     let recipients = ["all of the command", "its process group"];
