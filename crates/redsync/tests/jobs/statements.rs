@@ -26,7 +26,7 @@ use crate::support::jobs::{DueGauge, Memory};
 use crate::support::scripted::{Kind, Scripted};
 
 /// Seeds whose histories have a rare order of edits, skips and flushes.
-const RARE_SEEDS: [u64; 4] = [369, 379, 1117, 1984];
+const RARE_SEEDS: [u64; 6] = [369, 379, 439, 925, 1117, 1984];
 
 #[tokio::test(start_paused = true)]
 async fn what_is_said_about_a_job_is_what_it_does() {
@@ -89,7 +89,8 @@ struct Work {
 struct Facts {
     paused_until: u64,
     skip: Option<Skip>,
-    /// The time that a retry has freed from the earlier pause and skip.
+    /// When a retry was given. It frees the time that was current then from the earlier pause and skip, also under a
+    /// later schedule.
     retried: Option<u64>,
     /// For each time, how many further starts retries and deployments allow.
     retries: BTreeMap<u64, usize>,
@@ -320,7 +321,7 @@ impl History {
             // Only a run or a loop tells the nodes of the new schedule.
             let called_off = self.facts.paused_until.max(self.skipped());
             self.facts.hidden_until = self.following(called_off.max(self.now()));
-            (self.facts.next, self.facts.retried) = (None, None);
+            self.facts.next = None;
             self.facts.was_edited = true;
         }
         if self.following(self.now()) < self.now() + 2 * SETTLE {
@@ -386,7 +387,8 @@ impl History {
         let starts = self.work.lock().unwrap().starts.clone();
         for &(time, machine) in &starts[before..] {
             let is_called_off = time < self.facts.paused_until || time == self.skipped();
-            if is_called_off && self.facts.retried != Some(time) {
+            let was_current = |moment| (time..self.following(time)).contains(&moment);
+            if is_called_off && !self.facts.retried.is_some_and(was_current) {
                 self.breaks("a time ran that was called off");
             }
 
@@ -437,7 +439,7 @@ impl History {
         match action {
             Action::Retry => {
                 *facts.retries.entry(current).or_default() += 1;
-                facts.retried = Some(current);
+                facts.retried = Some(now);
             }
             Action::Skip => {
                 let time = ordered.scheduled.unwrap().as_secs();
@@ -454,8 +456,8 @@ impl History {
             }
             Action::Pause => facts.paused_until = now + length.as_secs(),
             Action::Resume => {
-                // If the nodes have lost the pause, the resumption ends the skip too.
-                if !is_paused && skipped > now {
+                // A resumption overrules the local records, so it keeps only a skip that the nodes have.
+                if (!is_paused || facts.has_lost_skip) && skipped > now {
                     facts.skip = None;
                 }
                 facts.paused_until = facts.paused_until.min(now);
