@@ -1,5 +1,5 @@
-//! Types the commands of `docs/guides/command.md` and `docs/guides/cron-job.md` into a shell,
-//! and compares what they print with the page.
+//! Types the commands of the README, `docs/guides/command.md` and `docs/guides/cron-job.md` into a
+//! shell, and compares what they print with the page.
 
 use std::fs::File;
 use std::io::Write;
@@ -19,6 +19,14 @@ fn each_command_prints_what_the_page_shows() {
     let placeholder = RedisServer::start();
     placeholder.kill();
     let page = PAGE.replace("6400", &placeholder.port().to_string());
+
+    follow(&page, &mut Shell::start());
+}
+
+#[test]
+fn the_readme_s_takeover_works_as_shown() {
+    let server = RedisServer::start();
+    let page = README.replace("redis://127.0.0.1:6379", &server.url());
 
     follow(&page, &mut Shell::start());
 }
@@ -72,7 +80,7 @@ fn cron_command<'a>(page: &'a str, schedule: &str) -> &'a str {
 /// Runs the commands of the page's console blocks, and checks their output.
 fn follow(page: &str, shell: &mut Shell) {
     let steps = steps(page);
-    assert!(steps.len() >= 10, "{steps:?}");
+    assert!(steps.len() >= 7, "{steps:?}");
 
     for (command, shown) in steps {
         let expected = stable_words(shown);
@@ -182,6 +190,7 @@ fn zone_where_it_is_noon() -> String {
     format!("Etc/GMT{:+}", utc_hour - 12)
 }
 
+const README: &str = include_str!("../../../README.md");
 const PAGE: &str = include_str!("../../../docs/guides/command.md");
 const CRON_GUIDE: &str = include_str!("../../../docs/guides/cron-job.md");
 

@@ -1,7 +1,8 @@
 //! Compiles the Rust examples of the manual as doc tests. Each page is included as the
 //! documentation of an empty module.
 //!
-//! `docs/reference/fencing.md` is not here: `tests/extended/fencing/recipes/` runs its code.
+//! `docs/reference/fencing.md` and `recipes/fencing.md` are not here:
+//! `tests/extended/fencing/recipes/` runs their code.
 
 #[doc = include_str!("../../../README.md")]
 mod readme {}
@@ -20,6 +21,9 @@ mod scheduled_jobs {}
 
 #[doc = include_str!("../../../docs/guides/rust-service.md")]
 mod rust_service {}
+
+#[doc = include_str!("../../../recipes/patterns.md")]
+mod patterns {}
 
 #[doc = include_str!("../../../docs/guides/from-go.md")]
 mod from_go {}

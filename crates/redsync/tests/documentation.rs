@@ -88,9 +88,9 @@ fn every_rust_block_of_a_page_is_compiled() {
             .strip_prefix(ROOT)
             .expect("pages are in the repository");
         let name = name.to_string_lossy().replace('\\', "/");
-        // The tests in `recipes/` compile and run the code of the fencing page.
-        let is_compiled = name == "docs/reference/fencing.md"
-            || doc_tests.contains(&format!("../../../{name}\""));
+        // The tests in `recipes/` compile and run the code of the two fencing pages.
+        let is_compiled =
+            name.ends_with("/fencing.md") || doc_tests.contains(&format!("../../../{name}\""));
         assert!(
             is_compiled || !read(&page).contains("```rust"),
             "add {name} to src/doctests.rs"
@@ -258,13 +258,19 @@ fn anchor(heading: &str) -> String {
 
 /// The manual, and the pages outside of `docs/`.
 fn pages() -> Vec<PathBuf> {
-    let mut pages = files(&Path::new(ROOT).join("docs"), "md");
+    let folders = ["docs", "crates/redsync-cli/manual"];
+    let mut pages: Vec<PathBuf> = folders
+        .iter()
+        .flat_map(|folder| files(&Path::new(ROOT).join(folder), "md"))
+        .collect();
     for name in [
         "README.md",
         "CHANGELOG.md",
         "CONTRIBUTING.md",
         "SECURITY.md",
         "recipes/README.md",
+        "recipes/fencing.md",
+        "recipes/patterns.md",
         "scripts/README.md",
         "testing/README.md",
         "testing/bench/README.md",

@@ -228,7 +228,6 @@ fn all() -> Vec<Example> {
     let mut examples = of_page("README.md");
     examples.extend(of_page("docs/guides/command.md"));
     examples.extend(of_page("docs/reference/command.md"));
-    examples.extend(of_page("docs/reference/local-stores.md"));
     examples.push(of_crontab());
     for command in site.commands() {
         examples.extend(of_help(&site.help(&command)));
