@@ -270,8 +270,7 @@ pub trait Node: fmt::Debug + fmt::Display + Send + Sync + 'static {
     fn inspect<'a>(&'a self, name: &'a LockName) -> Answer<'a, Look>;
 
     /// Returns the holder of each of `names`, in their order. Changes nothing. The names belong to
-    /// one semaphore, so they share a hash tag. A single name may also be the semaphore's own. A
-    /// holder's time left may be unknown.
+    /// one semaphore, so they share a hash tag. A holder's time left may be unknown.
     ///
     /// It makes a refused [`try_acquire`](crate::Semaphore::try_acquire) much cheaper. A node that
     /// cannot read the names in one request returns `None`, which is the default, and may be

@@ -95,7 +95,7 @@ async fn idle(redsync: &Redsync, slots: u32) -> Semaphore {
 }
 
 #[test]
-fn a_permit_of_an_idle_semaphore_writes_only_its_slot() {
+fn permits_in_quick_succession_share_a_renewal_of_the_size() {
     let server = RedisServer::start();
     simulate(async |network| {
         let semaphore = idle(&network.client(&server.url()), SLOTS).await;
@@ -104,26 +104,52 @@ fn a_permit_of_an_idle_semaphore_writes_only_its_slot() {
         let permit = semaphore.acquire().await.unwrap();
         sleep(ms(50)).await;
 
-        // The release of the door and the renewal of the capacity lease are scripts.
-        assert_eq!(scripts(&server), before);
+        // The only script is the release of the door.
+        assert_eq!(scripts(&server) - before, 1);
         permit.release().await.unwrap();
     });
 }
 
 #[test]
-fn a_caller_of_an_idle_semaphore_does_not_pass_one_that_is_at_the_door() {
+fn a_caller_that_finds_its_slot_taken_is_served_before_a_later_one() {
     let server = RedisServer::start();
     simulate(async |network| {
-        let semaphore = idle(&network.client(&server.url()), SLOTS).await;
-        let door = network
-            .client(&server.url())
-            .mutex("pool")
-            .expiry(secs(600));
-        let _earlier = door.lock().await.unwrap();
+        let earlier = idle(&network.client(&server.url()), 1).await;
+        let [holder, later] = [(); 2].map(|()| network.client(&server.url()));
+        later.check_nodes().await.unwrap();
+        let [holder, later] = [holder, later].map(|it| it.semaphore("pool", 1).expiry(secs(600)));
+        let held = holder.acquire().await.unwrap();
+        sleep(ms(100)).await;
 
-        let acquired = semaphore.wait(secs(100)).acquire().await;
+        let first = tokio::select! {
+            _ = earlier.acquire() => "earlier",
+            // Half a round trip later.
+            _ = async { sleep(ms(1)).await; later.acquire().await } => "later",
+            _ = async { sleep(ms(100)).await; drop(held); sleep(secs(10)).await } => "nobody",
+        };
 
-        assert_eq!(acquired.unwrap_err().kind(), ErrorKind::Taken);
+        assert_eq!(first, "earlier");
+    });
+}
+
+#[test]
+fn a_permit_right_after_a_flush_stores_the_size_again() {
+    let server = RedisServer::start();
+    simulate(async |network| {
+        // Only a client with the default restart guard hears of flushes.
+        let redsync = network.builder().urls([server.url()]).build().unwrap();
+        let semaphore = idle(&redsync, 3).await;
+        server.command(&["FLUSHALL"]);
+        // The announcement arrives before this reply.
+        redsync.inspect("other").await.unwrap();
+        sleep(ms(1)).await;
+        let _permit = semaphore.acquire().await.unwrap();
+        sleep(secs(2)).await;
+
+        let larger = network.client(&server.url()).semaphore("pool", 4);
+
+        let refusal = larger.acquire().await.unwrap_err();
+        assert_eq!(refusal.kind(), ErrorKind::Invalid);
     });
 }
 
@@ -161,7 +187,7 @@ fn a_caller_does_not_find_the_door_taken_by_its_own_last_call() {
 }
 
 #[test]
-fn a_handle_takes_the_door_again_after_its_capacity_lease_has_ended() {
+fn a_handle_renews_the_size_again_after_its_capacity_lease_has_ended() {
     let server = RedisServer::start();
     simulate(async |network| {
         let semaphore = idle(&network.client(&server.url()), SLOTS).await;

@@ -45,12 +45,18 @@ pub(crate) struct Offers {
     /// Locked while a caller that has lost its reservation waits for all slots.
     pub(crate) all_queues: tokio::sync::Mutex<()>,
     seems_full: AtomicBool,
-    seems_idle: AtomicBool,
     /// How many callers of this client accept offers.
     pub(super) inboxes: AtomicUsize,
-    /// The time and the expiry of this client's last renewal of the capacity lease, which records
-    /// the number of slots on the nodes.
-    last_renewal: Ordered<Option<(Instant, Expiry)>>,
+    last_renewal: Ordered<Option<Renewal>>,
+}
+
+/// A renewal of the capacity lease, which records the number of slots.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Renewal {
+    pub(crate) sent: Instant,
+    pub(crate) expiry: Expiry,
+    /// How many losses of data the nodes had reported when it was sent.
+    pub(crate) notices: u32,
 }
 
 /// A node's fitness as the dispatcher. The lowest is chosen.
@@ -90,7 +96,6 @@ impl Offers {
             full_search: tokio::sync::Mutex::default(),
             all_queues: tokio::sync::Mutex::default(),
             seems_full: AtomicBool::new(false),
-            seems_idle: AtomicBool::new(false),
             inboxes: AtomicUsize::new(0),
             last_renewal: Ordered::default(),
         });
@@ -119,7 +124,6 @@ impl Offers {
         self.candidates.lock().fill(None);
         *self.known_since.lock() = now;
         self.seems_full.store(false, Ordering::Relaxed);
-        self.set_idle(false);
     }
 
     /// Returns the name of a slot, whose `number` must be below the number of slots.
@@ -159,24 +163,28 @@ impl Offers {
         self.candidate_added.notify_waiters();
     }
 
-    /// Records that a majority has renewed the capacity lease. `sent` is when the request was sent.
-    pub(crate) fn record_renewal(&self, sent: Instant, expiry: Expiry) {
-        *self.last_renewal.lock() = Some((sent, expiry));
-        self.record_use(expiry);
+    /// Records that a majority has made `renewal`.
+    pub(crate) fn record_renewal(&self, renewal: Renewal) {
+        *self.last_renewal.lock() = Some(renewal);
+        self.record_use(renewal.expiry);
     }
 
     /// Returns until when that renewal lasts.
     pub(crate) fn capacity_ends(&self) -> Option<Instant> {
-        self.last_renewal
-            .lock()
-            .map(|(sent, expiry)| sent + expiry.as_duration())
+        let renewal = self.renewal_since_data_loss()?;
+        Some(renewal.sent + renewal.expiry.as_duration())
     }
 
-    /// Returns that record. `None` if a node fails, and so may have lost the lease.
-    pub(crate) fn last_renewal(&self) -> Option<(Instant, Expiry)> {
-        let last = *self.last_renewal.lock();
+    /// Returns that renewal. `None` if a node fails, and so may have lost the lease.
+    pub(crate) fn last_renewal(&self) -> Option<Renewal> {
+        let last = self.renewal_since_data_loss();
         let all = self.candidates.lock();
         last.filter(|_| all.iter().flatten().all(|it| !it.is_failing))
+    }
+
+    fn renewal_since_data_loss(&self) -> Option<Renewal> {
+        let last = *self.last_renewal.lock();
+        last.filter(|it| it.notices == self.waiters.engine.notices.count())
     }
 
     /// Returns the dispatcher's index and epoch, once a node has answered.
@@ -230,15 +238,6 @@ impl Offers {
     /// Returns true if the last offer has left callers waiting. New ones then need not search.
     pub(crate) fn seems_full(&self) -> bool {
         self.seems_full.load(Ordering::Relaxed)
-    }
-
-    /// Returns true if this client's last caller has got its permits at its first attempt.
-    pub(crate) fn seems_idle(&self) -> bool {
-        self.seems_idle.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_idle(&self, is_idle: bool) {
-        self.seems_idle.store(is_idle, Ordering::Relaxed);
     }
 
     /// Offers `count` random slots for a waiter. Returns false if the dispatcher has not taken the

@@ -26,7 +26,7 @@ use crate::engine::role::Role;
 use crate::engine::role::offers::Offers;
 use crate::engine::settings::Settings;
 use crate::error::{Error, ErrorKind, Operation};
-use crate::lock::acquire::{Acquiring, SplitVote, try_once, wait_for_releases};
+use crate::lock::acquire::{Acquiring, SplitVote, try_once};
 use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
 use crate::lock::mutex::Mutex;
@@ -265,24 +265,13 @@ impl PermitAcquisition {
     /// Collects the slots. Without contention, it first attempts the door and the slots together,
     /// to save a round trip.
     async fn collect(&self) -> Result<Guards, Error> {
-        if self.call.is_contended(&self.door) {
-            self.offers.set_idle(false);
-        } else {
-            if self.permits == 1
-                && self.offers.seems_idle()
-                && let Some(held) = self.take_if_door_is_free().await?
-            {
-                return Ok(held);
-            }
-
+        if !self.call.is_contended(&self.door) {
             let (door, (held, failure)) = tokio::join!(
                 self.call.attempt(&self.door),
                 self.attempt_slots(self.random_slots())
             );
-            let is_served = door.is_ok() && held.iter().len() == self.permits;
-            self.offers.set_idle(is_served);
             match (door, failure) {
-                _ if is_served => return Ok(held),
+                (Ok(_), _) if held.iter().len() == self.permits => return Ok(held),
                 (Err(error), _) | (_, Some(error)) if self.call.is_final(&error) => {
                     return Err(error);
                 }
@@ -303,32 +292,6 @@ impl PermitAcquisition {
             Box::pin(self.queue_for_offers()).await
         } else {
             Box::pin(self.queue_at(Arc::clone(&self.door))).await
-        }
-    }
-
-    /// Acquires a slot, and keeps it if no other caller holds the door lock. Reading that lock takes one request,
-    /// whereas acquiring and releasing it takes two. A failure costs an extra round trip, so this is only for a
-    /// semaphore that seems idle.
-    async fn take_if_door_is_free(&self) -> Result<Option<Guards>, Error> {
-        wait_for_releases(&self.call.engine, &self.door, self.call.deadline).await;
-        let timeout = self.door.timeout();
-        if self.call.time_left() <= timeout {
-            return Ok(None);
-        }
-
-        let door = vec![self.door.name.clone()];
-        let (door, (held, failure)) = tokio::join!(
-            self.call.engine.read_states(door, timeout),
-            self.attempt_slots(self.random_slots())
-        );
-        if matches!(door.states[..], [LockState::Free]) && held.iter().len() > 0 {
-            return Ok(Some(held));
-        }
-
-        self.offers.set_idle(false);
-        match failure {
-            Some(error) if self.call.is_final(&error) => Err(error),
-            _ => Ok(None),
         }
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::engine::Engine;
-use crate::engine::role::offers::Offers;
+use crate::engine::role::offers::{Offers, Renewal};
 use crate::engine::settings::Settings;
 use crate::error::{Error, NodeError};
 use crate::node::{Acquired, Claim, Proposal};
@@ -84,7 +84,7 @@ impl CapacityLease {
     /// Returns the time of another call's renewal, if this call can skip its own.
     ///
     /// That renewal must last until this call or its permit renews the lease. Usually it is only a moment old,
-    /// because the nodes may have lost it since. But under overload, most waiters give up, and a renewal for each
+    /// because the nodes may have lost it without a notice. But under overload, most waiters give up, and a renewal for each
     /// would take the processor from those that are served.
     pub(super) fn fresh_renewal(&self, now: Instant, is_overloaded: bool) -> Option<Instant> {
         let options = &self.settings.options;
@@ -98,7 +98,7 @@ impl CapacityLease {
             MAX_SHARED_AGE.min(self.drift / 2)
         };
 
-        let (sent, expiry) = self.offers.last_renewal()?;
+        let Renewal { sent, expiry, .. } = self.offers.last_renewal()?;
         (expiry >= self.claim.expiry && now < sent + max_age).then_some(sent)
     }
 
@@ -143,6 +143,11 @@ impl CapacityLease {
 
         let shared = Arc::clone(engine);
         let (offers, sent) = (Arc::clone(&self.offers), engine.clock.now());
+        let renewal = Renewal {
+            sent,
+            expiry: self.claim.expiry,
+            notices: engine.notices.count(),
+        };
         let on_reply = move |index: usize, returned: Result<Acquired, NodeError>| {
             match &returned {
                 Ok(Acquired::Granted(Some(epoch))) => offers.record_epoch(index, *epoch),
@@ -168,7 +173,7 @@ impl CapacityLease {
             other.map_or(error, |other| self.mismatch_error(other).into())
         })?;
 
-        self.offers.record_renewal(sent, self.claim.expiry);
+        self.offers.record_renewal(renewal);
         Ok(())
     }
 

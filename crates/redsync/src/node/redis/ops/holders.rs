@@ -27,11 +27,6 @@ pub(crate) fn read_holders<'a>(
     names: &'a [LockName],
 ) -> Option<Answer<'a, Vec<Option<Holder>>>> {
     let connection = route.open_connection(names.first()?)?;
-    if let [door] = names
-        && !door.is_part_of_semaphore()
-    {
-        return Some(Box::pin(async { Ok(vec![read_door(route, door).await?]) }));
-    }
     let capabilities = &connection.capabilities;
 
     // The proof begins once reading slots one by one would cost more than it does.
@@ -43,15 +38,6 @@ pub(crate) fn read_holders<'a>(
         return None;
     }
     Some(Box::pin(run_holders_script(route, connection, names)))
-}
-
-/// Returns the holder of a semaphore's door. One key needs neither a script nor a proof.
-pub(super) async fn read_door(route: &Route, door: &LockName) -> Result<Option<Holder>, NodeFault> {
-    let reply = route.execute(Command::new("GET").arg(door.as_str()));
-    Ok(match reply.await? {
-        Reply::Text(token) => Some(Holder::from_bytes(&token, TimeLeft::Unknown)),
-        _ => None,
-    })
 }
 
 /// Returns keys with different hash tags, which expose any sharding. A named user's keys keep the

@@ -8,7 +8,6 @@
 use std::sync::atomic::Ordering;
 
 use super::eval::evaluate;
-use super::holders::read_door;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::keys::Keys;
 use crate::node::redis::dialect::replies::unexpected;
@@ -62,10 +61,13 @@ fn delivers_reservations(route: &Route, door: &LockName) -> bool {
 }
 
 async fn has_recipient(route: &Route, door: &LockName) -> Result<bool, NodeFault> {
-    let Some(holder) = read_door(route, door).await? else {
+    let Reply::Text(holder) = route
+        .execute(Command::new("GET").arg(door.as_str()))
+        .await?
+    else {
         return Ok(false);
     };
-    let holder = Token::from_text(holder.token());
+    let holder = Token::from_text(String::from_utf8_lossy(&holder));
     Ok(holder.is_ok_and(|token| token.recipient().is_some()))
 }
 
