@@ -5,8 +5,14 @@
 //! [`status`](Timeline::status) adds how its attempts went. The answers for the job list, for orders and for the
 //! loop are all derived from those two.
 //!
-//! SAFETY RULE (protocol §12): a run record that is missing was lost, unless the order says that it was removed.
-//! So only an order makes a time due that a node or the machine has on record.
+//! * A *run record* keeps a time from running again. The *local record* is what this machine remembers.
+//! * The *order* is what operators have decided: a retry, a skip or a pause.
+//! * *Entries* store the job's last start, success and failure, for the job list.
+//! * A *registration* is an entry which says that the times after its own are expected to run.
+//! * The *baseline* is the last attempt, or the registration if that is newer.
+//!
+//! SAFETY RULE (protocol §12): a missing run record counts as lost, unless the order says that it was removed. So once
+//! a node or this machine has recorded a run, only an order can make its time due again.
 
 use alloc::sync::Arc;
 use core::fmt::Debug;
@@ -351,7 +357,8 @@ impl Timeline {
     fn first_unfinished_time(&self) -> Option<u64> {
         let history = &self.history;
         let start = history.unfinished_start()?.scheduled;
-        // A first run may follow registered times that were missed. A tombstone has no text.
+        // During the job's first run, count from its registration, because times since then may have been missed. A
+        // registration without text does not count: it is a tombstone, which took the job off the list.
         let is_first = history
             .records
             .iter()
@@ -491,7 +498,8 @@ impl Timeline {
     /// Returns what the machine should remember, after it has asked about `time`.
     pub fn local_record(&self, time: ScheduledTime) -> LocalRecord {
         let mut local = self.local;
-        // It has no room for a schedule or a zone, so it keeps the skipped time as this machine has it.
+        // The local record stores a skip without its schedule or time zone. So move the skip forward to the time that
+        // it stands for in this machine's schedule.
         if let (Some(kept), Some(skip)) = (&mut local.order.skip, self.order.skip) {
             kept.value.time = kept.value.time.max(skip.value.time);
             if skip.value.covers(time) {
@@ -587,9 +595,10 @@ impl Timeline {
         was_to_run && !self.is_expected(time)
     }
 
-    /// Returns true if only a registration says that `time` is due, and the job has had an order. That prolongs the
-    /// registration, so an eviction may have taken all attempts and left it. A machine that has `seen` the time
-    /// since knows better.
+    /// Returns true if `time` may look due only because the nodes have evicted the job's attempts.
+    ///
+    /// An order prolongs the registration, which can then survive an eviction that takes all attempts. This returns
+    /// false if the machine has `seen` a status of `time`, because that is better evidence.
     fn may_have_lost_attempts(&self, time: ScheduledTime, seen: Option<Status>) -> bool {
         let has_order = self.stored != Order::default();
         seen.is_none()

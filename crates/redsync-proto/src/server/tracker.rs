@@ -160,7 +160,8 @@ impl ServerTracker {
         let (started, took_over_at) = (primary.run.facts.started, primary.run.took_over_at);
         let (serves_since, promoted_at) = match self.roles {
             Roles::Respected => (started.max(took_over_at), primary.promotion.time()),
-            // It counts from its start, or from the takeover if it hides its start.
+            // A promotion starts no quarantine here, so the age counts from the server's start. The time of the
+            // takeover stands in only if the server hides its start.
             Roles::Ignored => (started.or(took_over_at), None),
         };
 
@@ -229,8 +230,8 @@ pub enum Promotion {
     /// Nothing suggests that it was ever a replica.
     #[default]
     Never,
-    /// It may have been one, but the client can find no time. Any quarantine would begin again for each new
-    /// client, so there is none unless the client sees the takeover itself.
+    /// It may have been a replica, but the client cannot date the promotion. Counting from now would give each new
+    /// client a full quarantine, so only a client that sees the takeover itself starts one.
     TimeUnknown,
     /// At this time or earlier.
     By(Instant),

@@ -251,7 +251,8 @@ impl Redsync {
             Some(_) => self.scheduled_records(&store).await?,
             None => Vec::new(),
         };
-        // The entries only shorten the order's life, and this user may not be allowed to read them.
+        // An incomplete snapshot will do, because this user may not be allowed to read the job's entries. Without
+        // them, the order is merely stored for longer.
         let snapshot = store.snapshot().await?;
         let mut job = Controlled::new(self, store, snapshot);
 
@@ -263,7 +264,8 @@ impl Redsync {
         {
             return Ok(());
         }
-        // A node that has missed a run has this one under the other name.
+        // Run records alternate between two names, so a node that has missed a run has this record under the other
+        // name. Void that one too.
         let same = records
             .iter()
             .filter(|record| Some(record.scheduled.time) == time);
@@ -557,8 +559,8 @@ impl Controlled<'_> {
         let (order, now) = (self.snapshot.stored.order, self.snapshot.clock);
         let timeline = self.timeline();
 
-        // A call counts for a time until the next one has come. For a job that the nodes have lost, the order must
-        // last until each machine that remembers it has called.
+        // The order must outlast its end, because a late call can still run a scheduled time until the next time
+        // comes. If the nodes have lost the job, it must last until each machine that remembers the job has called.
         let until_next = timeline.current().map(|current| {
             let next = timeline.first_to_run_after(current);
             let after_order = next.saturating_sub(order.end().max(now.as_secs()));

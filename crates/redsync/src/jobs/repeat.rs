@@ -337,7 +337,8 @@ impl RepeatLoop {
             _ => false,
         };
         if must_call || has_run {
-            // Also for a retry that this run has used up, which would count again if the record were lost.
+            // This uses the stored retry. The timeline drops a retry once its run is recorded, but that retry would
+            // reappear if the record were lost, and the loop would run the time again.
             round.close(snapshot.stored.order.retried());
         }
         (round.seen, round.is_start) = (Some(status), false);

@@ -300,8 +300,11 @@ impl Call {
         (!self.job.at_most_once && now + wait <= limit).then(|| now + wait + Duration::from_secs(1))
     }
 
-    /// Stores the call of a job with a period, which is due early only if it is called rarely. Callers that arrive
-    /// within a third of a period after the start of a run count as one call with it.
+    /// Records on the nodes that a job with a period was called between its runs. A job that is called rarely may be
+    /// due before its period is over, and this record prevents that.
+    ///
+    /// A call within a third of a period after a run's start is not recorded: it counts as the call that began the
+    /// run.
     async fn record_call(&self, finding: &Finding) {
         let Run::Periodic(period) = self.run else {
             return;
@@ -493,8 +496,9 @@ impl JobCall {
         }
     }
 
-    /// Decides a call that has found a job with `L` or `#` due, on another day than its own. A new job waits for its
-    /// day. One that the nodes know makes up its last time.
+    /// Decides whether a due job runs on a day that its schedule does not name. This concerns schedules with `L` or
+    /// `#`, such as the last Friday. A new job waits for its next scheduled day. A job that the nodes already know
+    /// catches up its last scheduled time.
     async fn check_off_day(&mut self, finding: Arc<Finding>) -> Step<Arc<Finding>> {
         let (call, Run::Scheduled(time)) = (&self.call, self.call.run) else {
             return Ok(Ok(finding));

@@ -369,7 +369,8 @@ fn young_server(
     decision: &Decision,
     answers: &[(usize, NodeAnswer)],
 ) -> Option<Guess> {
-    // With a period, an old record proves nothing here, because it may come from a snapshot.
+    // A job with a period votes by the stricter at-most-once rule, under which an old record does not remove the
+    // doubt. The server may have loaded that record from a snapshot, and lost a newer one.
     query.at_most_once |= matches!(query.run, Run::Periodic(_));
     let is_young = answers.iter().any(|(_, answer)| {
         let reading = Reading {

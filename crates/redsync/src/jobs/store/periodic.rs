@@ -100,7 +100,8 @@ impl PeriodicQuery {
         let numbers = period.numbers_of_records(micros);
         let mut shortest = None;
         for number in numbers.filter(|number| *number <= period.number_at(micros)) {
-            // A run with this record's number began at least this long ago.
+            // A run with this record's number began at least this long ago. So even a server that has just restarted
+            // has lost no younger run under this name.
             let min_age = period.since_start_of(number + 1, micros);
             if min_age >= period.length() + self.waited {
                 break;

@@ -179,7 +179,8 @@ impl ServerWatch {
             return;
         };
 
-        // A primary that is the first already keeps its findings.
+        // On a reconnect, the tracker keeps the `is_first` of the earlier handshake. So keep that handshake's pending
+        // check too.
         if !state.tracker.is_first() {
             state.unchecked_first = evidence.unchecked_first;
         }
@@ -252,7 +253,8 @@ impl ServerWatch {
         self.with_run(|run| run.uptime(now()))
     }
 
-    /// Describes the server for a quarantine. `None` if no client has one, or the server refuses INFO.
+    /// Describes the server for a quarantine, by the last handshake that has read INFO. `None` if there was no such
+    /// handshake, or if no client applies a quarantine.
     #[inline]
     pub(crate) fn describe(&self) -> Option<ServerRun> {
         let state = self.state.lock();
@@ -262,8 +264,10 @@ impl ServerWatch {
         }
     }
 
-    /// Returns what is left of the quarantine if a client has no quorum without this node, for a lock with this
-    /// `rule`. At a replica, it returns `None`: callers must go on asking, because only a request shows a promotion.
+    /// Returns how long callers need not ask for a lock with this `rule`: the rest of this node's quarantine.
+    ///
+    /// `None` if there is no quarantine, or if every client has a quorum without this node. Also `None` at a replica:
+    /// callers must go on asking, because only a request shows a promotion.
     #[inline]
     pub(crate) fn held_back_for(&self, rule: QuarantineRule) -> Option<Duration> {
         let left = rule.quarantine(self.describe(), Uptime::Unbroken).left()?;
