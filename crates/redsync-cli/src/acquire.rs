@@ -405,7 +405,7 @@ impl<'a> Waiting<'a> {
         };
         let length = in_words(length);
         let abstains = if self.client.size() == 1 {
-            "grants no lock"
+            "is in quarantine"
         } else {
             "does not vote"
         };
