@@ -155,18 +155,16 @@ fn the_table_of_the_help_has_the_times_of_systemd() {
     let help = Machine::new().redsync(["schedule", "--help"]);
     help.exits(0);
 
-    for (calendar, schedule) in [
-        ("daily", "0 0 * * *"),
-        ("weekly", "0 0 * * mon"),
-        ("*:0/15", "*/15 * * * *"),
-        ("*-*-* 6,18:00", "0 6,18 * * *"),
-        ("Mon..Fri 09:30", "30 9 * * mon-fri"),
-        ("Sun *-*-1..7 01:00", "0 1 * * sun#1"),
-        ("*-*-01 03:00 Europe/Berlin", "TZ=Europe/Berlin 0 3 1 * *"),
-    ] {
-        let is_row = |line: &str| line.contains(calendar) && line.contains(schedule);
-        assert!(help.stdout.lines().any(is_row), "{calendar}: {help}");
-        assert_same_times(calendar, schedule);
+    let (_, table) = help
+        .stdout
+        .split_once("From OnCalendar to CRON:\n")
+        .unwrap();
+    let rows: Vec<_> = table.lines().take_while(|it| !it.is_empty()).collect();
+    assert!(rows.len() > 3);
+
+    for row in rows {
+        let (calendar, schedule) = row.trim().split_once("  ").unwrap();
+        assert_same_times(calendar, schedule.trim());
     }
 }
 
