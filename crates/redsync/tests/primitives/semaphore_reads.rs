@@ -95,22 +95,6 @@ async fn idle(redsync: &Redsync, slots: u32) -> Semaphore {
 }
 
 #[test]
-fn permits_in_quick_succession_share_a_renewal_of_the_size() {
-    let server = RedisServer::start();
-    simulate(async |network| {
-        let semaphore = idle(&network.client(&server.url()), SLOTS).await;
-        let before = scripts(&server);
-
-        let permit = semaphore.acquire().await.unwrap();
-        sleep(ms(50)).await;
-
-        // The only script is the release of the door.
-        assert_eq!(scripts(&server) - before, 1);
-        permit.release().await.unwrap();
-    });
-}
-
-#[test]
 fn a_caller_that_finds_its_slot_taken_is_served_before_a_later_one() {
     let server = RedisServer::start();
     simulate(async |network| {
@@ -133,16 +117,11 @@ fn a_caller_that_finds_its_slot_taken_is_served_before_a_later_one() {
 }
 
 #[test]
-fn a_permit_right_after_a_flush_stores_the_size_again() {
+fn each_permit_stores_a_lost_size_again() {
     let server = RedisServer::start();
     simulate(async |network| {
-        // Only a client with the default restart guard hears of flushes.
-        let redsync = network.builder().urls([server.url()]).build().unwrap();
-        let semaphore = idle(&redsync, 3).await;
-        server.command(&["FLUSHALL"]);
-        // The announcement arrives before this reply.
-        redsync.inspect("other").await.unwrap();
-        sleep(ms(1)).await;
+        let semaphore = idle(&network.client(&server.url()), 3).await;
+        server.command(&["DEL", "{pool}:redsync:slots"]);
         let _permit = semaphore.acquire().await.unwrap();
         sleep(secs(2)).await;
 
@@ -150,21 +129,6 @@ fn a_permit_right_after_a_flush_stores_the_size_again() {
 
         let refusal = larger.acquire().await.unwrap_err();
         assert_eq!(refusal.kind(), ErrorKind::Invalid);
-    });
-}
-
-#[test]
-fn a_caller_checks_the_size_again_after_50_ms() {
-    let server = RedisServer::start();
-    simulate(async |network| {
-        let semaphore = idle(&network.client(&server.url()), 3).await;
-        sleep(ms(50)).await;
-        server.command(&["DEL", "{pool}:redsync:slots"]);
-        let _larger = idle(&network.client(&server.url()), 4).await;
-
-        let acquired = semaphore.acquire().await;
-
-        assert_eq!(acquired.unwrap_err().kind(), ErrorKind::Invalid);
     });
 }
 
@@ -183,20 +147,5 @@ fn a_caller_does_not_find_the_door_taken_by_its_own_last_call() {
 
         // A round trip takes 2 ms.
         assert!(began.elapsed() < ms(30), "{:?}", began.elapsed());
-    });
-}
-
-#[test]
-fn a_handle_renews_the_size_again_after_its_capacity_lease_has_ended() {
-    let server = RedisServer::start();
-    simulate(async |network| {
-        let semaphore = idle(&network.client(&server.url()), SLOTS).await;
-        sleep(secs(601)).await;
-        let before = scripts(&server);
-
-        let _permit = semaphore.acquire().await.unwrap();
-        sleep(ms(50)).await;
-
-        assert_eq!(scripts(&server) - before, 2);
     });
 }

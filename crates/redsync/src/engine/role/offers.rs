@@ -47,16 +47,9 @@ pub(crate) struct Offers {
     seems_full: AtomicBool,
     /// How many callers of this client accept offers.
     pub(super) inboxes: AtomicUsize,
-    last_renewal: Ordered<Option<Renewal>>,
-}
-
-/// A renewal of the capacity lease, which records the number of slots.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Renewal {
-    pub(crate) sent: Instant,
-    pub(crate) expiry: Expiry,
-    /// How many losses of data the nodes had reported when it was sent.
-    pub(crate) notices: u32,
+    /// The time and the expiry of this client's last renewal of the capacity lease, which records
+    /// the number of slots on the nodes.
+    last_renewal: Ordered<Option<(Instant, Expiry)>>,
 }
 
 /// A node's fitness as the dispatcher. The lowest is chosen.
@@ -163,28 +156,24 @@ impl Offers {
         self.candidate_added.notify_waiters();
     }
 
-    /// Records that a majority has made `renewal`.
-    pub(crate) fn record_renewal(&self, renewal: Renewal) {
-        *self.last_renewal.lock() = Some(renewal);
-        self.record_use(renewal.expiry);
+    /// Records that a majority has renewed the capacity lease. `sent` is when the request was sent.
+    pub(crate) fn record_renewal(&self, sent: Instant, expiry: Expiry) {
+        *self.last_renewal.lock() = Some((sent, expiry));
+        self.record_use(expiry);
     }
 
     /// Returns until when that renewal lasts.
     pub(crate) fn capacity_ends(&self) -> Option<Instant> {
-        let renewal = self.renewal_since_data_loss()?;
-        Some(renewal.sent + renewal.expiry.as_duration())
+        self.last_renewal
+            .lock()
+            .map(|(sent, expiry)| sent + expiry.as_duration())
     }
 
-    /// Returns that renewal. `None` if a node fails, and so may have lost the lease.
-    pub(crate) fn last_renewal(&self) -> Option<Renewal> {
-        let last = self.renewal_since_data_loss();
+    /// Returns that record. `None` if a node fails, and so may have lost the lease.
+    pub(crate) fn last_renewal(&self) -> Option<(Instant, Expiry)> {
+        let last = *self.last_renewal.lock();
         let all = self.candidates.lock();
         last.filter(|_| all.iter().flatten().all(|it| !it.is_failing))
-    }
-
-    fn renewal_since_data_loss(&self) -> Option<Renewal> {
-        let last = *self.last_renewal.lock();
-        last.filter(|it| it.notices == self.waiters.engine.notices.count())
     }
 
     /// Returns the dispatcher's index and epoch, once a node has answered.

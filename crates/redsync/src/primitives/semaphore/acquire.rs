@@ -179,13 +179,10 @@ impl PermitAcquisition {
             let engine = &self.call.engine;
             let now = engine.clock.now();
 
-            // A waiter that shares another's renewal acts as if it had made that itself.
-            let shared = if self.is_try {
-                None
-            } else {
-                let is_overloaded = self.call.waiters.is_overloaded(&self.door.name, now);
-                self.capacity.fresh_renewal(now, is_overloaded)
-            };
+            // Under overload, most waiters give up. A renewal for each would take the processor
+            // from those that are served. So a waiter acts as if it had made the last one.
+            let may_share = !self.is_try && self.call.waiters.is_overloaded(&self.door.name, now);
+            let shared = self.capacity.fresh_renewal(now).filter(|_| may_share);
             let renewing = async {
                 match shared {
                     Some(_) => Ok(()),

@@ -5,14 +5,12 @@
 //! has ended.
 //!
 //! A caller renews the lease when it arrives, and regularly while it waits. Once it has a permit, the
-//! permit's renewals include the lease. Waiters of one client that arrive in quick succession share
-//! a renewal.
+//! permit's renewals include the lease. Under overload, arriving waiters share a recent renewal.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use crate::engine::Engine;
-use crate::engine::role::offers::{Offers, Renewal};
+use crate::engine::role::offers::Offers;
 use crate::engine::settings::Settings;
 use crate::error::{Error, NodeError};
 use crate::node::{Acquired, Claim, Proposal};
@@ -29,8 +27,6 @@ pub(super) struct CapacityLease {
     slots: Slots,
     /// The request for the lease. It has the same expiry as a slot's lease.
     claim: Claim,
-    /// How much longer a lease lasts on the nodes than a permit relies on it.
-    drift: Duration,
 }
 
 impl CapacityLease {
@@ -41,9 +37,7 @@ impl CapacityLease {
         slots: Slots,
     ) -> Result<Self, InvalidOption> {
         let named = settings.named(offers.capacity.clone());
-        let config = named.config_for(slots.token()?, None);
-        let drift = settings.expiry() - config.trusted();
-        let mut claim = config.claim;
+        let mut claim = named.config_for(slots.token()?, None).claim;
         // All clients share this token, so it keeps no holder from putting anything back.
         claim.quarantine_rule = None;
 
@@ -57,7 +51,6 @@ impl CapacityLease {
             offers: Arc::clone(offers),
             slots,
             claim,
-            drift,
         })
     }
 
@@ -81,25 +74,14 @@ impl CapacityLease {
             .await
     }
 
-    /// Returns the time of another call's renewal, if this call can skip its own.
-    ///
-    /// That renewal must last until this call or its permit renews the lease. Usually it is only a moment old,
-    /// because the nodes may have lost it without a notice. But under overload, most waiters give up, and a renewal for each
-    /// would take the processor from those that are served.
-    pub(super) fn fresh_renewal(&self, now: Instant, is_overloaded: bool) -> Option<Instant> {
+    /// Returns the time of another call's renewal, if this call can skip its own. That renewal must
+    /// be so recent that it lasts until this call or its permit renews the lease.
+    pub(super) fn fresh_renewal(&self, now: Instant) -> Option<Instant> {
         let options = &self.settings.options;
-        if !options.renew || options.max_hold.is_some() {
-            return None;
-        }
-        let max_age = if is_overloaded {
-            self.settings.expiry() / 8
-        } else {
-            // It then still outlasts a permit that is granted at once.
-            MAX_SHARED_AGE.min(self.drift / 2)
-        };
-
-        let Renewal { sent, expiry, .. } = self.offers.last_renewal()?;
-        (expiry >= self.claim.expiry && now < sent + max_age).then_some(sent)
+        let (sent, expiry) = self.offers.last_renewal()?;
+        let will_renew = options.renew && options.max_hold.is_none();
+        let is_fresh = expiry >= self.claim.expiry && now < sent + self.settings.expiry() / 8;
+        (will_renew && is_fresh).then_some(sent)
     }
 
     /// Renews the lease in the background, unless it lasts as long as the permit that is `held`.
@@ -143,11 +125,6 @@ impl CapacityLease {
 
         let shared = Arc::clone(engine);
         let (offers, sent) = (Arc::clone(&self.offers), engine.clock.now());
-        let renewal = Renewal {
-            sent,
-            expiry: self.claim.expiry,
-            notices: engine.notices.count(),
-        };
         let on_reply = move |index: usize, returned: Result<Acquired, NodeError>| {
             match &returned {
                 Ok(Acquired::Granted(Some(epoch))) => offers.record_epoch(index, *epoch),
@@ -173,7 +150,7 @@ impl CapacityLease {
             other.map_or(error, |other| self.mismatch_error(other).into())
         })?;
 
-        self.offers.record_renewal(renewal);
+        self.offers.record_renewal(sent, self.claim.expiry);
         Ok(())
     }
 
@@ -190,6 +167,3 @@ impl CapacityLease {
         ))
     }
 }
-
-/// How old a renewal may be that a call shares without overload.
-const MAX_SHARED_AGE: Duration = Duration::from_millis(50);
