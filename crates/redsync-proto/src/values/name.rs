@@ -97,12 +97,6 @@ impl LockName {
         split_semaphore_lock(self.as_str()).map(|(semaphore, _)| semaphore)
     }
 
-    /// Returns true if this is the lock of a slot, or a capacity lease.
-    #[doc(hidden)]
-    pub fn is_part_of_semaphore(&self) -> bool {
-        semaphore_suffix(self.as_str()).is_some()
-    }
-
     fn part(&self, part: &str) -> Result<Self, InvalidOption> {
         let text = if self.has_hash_tag() {
             format!("{self}{AFTER_TAGGED}{part}")

@@ -9,13 +9,8 @@
 mod acquire;
 mod capacity;
 
-use std::fmt;
-use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, OnceLock};
-
 use self::acquire::PermitAcquisition;
 use crate::engine::caller::Caller;
-use crate::engine::role::offers::Offers;
 use crate::error::{Error, Lost};
 use crate::lock::fenced::MaybeFence;
 use crate::lock::guard::Guard;
@@ -83,24 +78,13 @@ use crate::redsync::Redsync;
 ///
 /// If the Redis user's ACL key pattern is just the semaphore's name, such as `~render`, also allow
 /// `~{render*}:redsync:*`. Otherwise, acquiring needs extra requests.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct Semaphore<F = ()> {
     /// The lock of the semaphore's own name, with the options for its slots.
     pub(crate) mutex: Mutex<F>,
     slots: u32,
     /// The thread that waits in a blocking call, if there is one.
     caller: Option<Caller>,
-    /// Keeps what the client knows of this semaphore from one call to the next.
-    offers: Arc<AssertUnwindSafe<OnceLock<Arc<Offers>>>>,
-}
-
-impl<F: fmt::Debug> fmt::Debug for Semaphore<F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Semaphore")
-            .field("mutex", &self.mutex)
-            .field("slots", &self.slots)
-            .finish_non_exhaustive()
-    }
 }
 
 /// # Semaphores
@@ -115,7 +99,6 @@ impl Redsync {
             mutex: self.mutex(name),
             slots,
             caller: None,
-            offers: Arc::default(),
         }
     }
 }
@@ -281,7 +264,6 @@ impl Semaphore {
             mutex: self.mutex.fenced(),
             slots: self.slots,
             caller: self.caller,
-            offers: self.offers,
         }
     }
 }
@@ -311,9 +293,7 @@ impl<F: MaybeFence> Semaphore<F> {
     }
 
     fn begin(&self, permits: u32) -> Result<PermitAcquisition, Error> {
-        let acquisition = PermitAcquisition::begin(&self.mutex, self.caller, self.slots, permits)?;
-        self.offers.get_or_init(|| Arc::clone(&acquisition.offers));
-        Ok(acquisition)
+        PermitAcquisition::begin(&self.mutex, self.caller, self.slots, permits)
     }
 }
 

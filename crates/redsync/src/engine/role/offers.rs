@@ -10,7 +10,7 @@
 //! majority.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -19,23 +19,16 @@ use tokio::sync::Notify;
 use crate::engine::lock_order::Ordered;
 use crate::engine::queue::waiters::Waiters;
 use crate::node::{Offer, Offered};
-use crate::protocol::{Expiry, Fence, Instant, InvalidOption, LockName, Slots};
+use crate::protocol::{Expiry, Fence, Instant, LockName, Slots};
 use crate::random;
 
-/// Holds what one client knows of one semaphore, and sends its offers. Its handles, calls and permits share it.
+/// Sends one client's offers for one semaphore. Its calls and permits share it.
 #[derive(Debug)]
 pub(crate) struct Offers {
     pub(super) waiters: Arc<Waiters>,
     pub(super) door: LockName,
     pub(super) slots: Slots,
-    /// The name of the capacity lease.
-    pub(crate) capacity: LockName,
-    /// The name of each slot, from its first use on.
-    slot_names: Box<[OnceLock<LockName>]>,
-    /// When the client began to collect the candidates.
-    known_since: Ordered<Instant>,
-    /// Until when this client's calls and permits have asked the nodes to keep the capacity lease.
-    used_until: Ordered<Option<Instant>>,
+    created: Instant,
     /// One for each node. `None` until the node has answered or failed.
     candidates: Ordered<Vec<Option<Candidate>>>,
     /// Wakes the searches that wait for a candidate.
@@ -62,71 +55,27 @@ struct Candidate {
 }
 
 impl Offers {
-    /// Returns the client's instance for the semaphore `door`. Fails if that name is too long for a semaphore.
-    pub(crate) fn of(
-        waiters: &Arc<Waiters>,
-        door: &LockName,
-        slots: Slots,
-    ) -> Result<Arc<Self>, InvalidOption> {
-        let key = (door.clone(), slots);
+    /// Returns the client's instance for the semaphore `door`.
+    pub(crate) fn of(waiters: &Arc<Waiters>, door: &LockName, slots: Slots) -> Arc<Self> {
         let mut all = waiters.roles.offers.lock();
-        if let Some(known) = all.get(&key).and_then(Weak::upgrade) {
-            return Ok(known);
-        }
-
-        let capacity = door.slots_mark()?;
-        door.slot(Slots::MOST)?;
-        let offers = Arc::new(Self {
-            waiters: Arc::clone(waiters),
-            door: door.clone(),
-            slots,
-            capacity,
-            slot_names: (0..slots.number()).map(|_| OnceLock::new()).collect(),
-            known_since: Ordered::new(waiters.engine.clock.now()),
-            used_until: Ordered::default(),
-            candidates: Ordered::new(vec![None; waiters.engine.nodes.len()]),
-            candidate_added: Notify::new(),
-            full_search: tokio::sync::Mutex::default(),
-            all_queues: tokio::sync::Mutex::default(),
-            seems_full: AtomicBool::new(false),
-            inboxes: AtomicUsize::new(0),
-            last_renewal: Ordered::default(),
-        });
-        all.insert(key, Arc::downgrade(&offers));
-        Ok(offers)
-    }
-
-    /// Records that the client has asked to keep the capacity lease for `expiry`.
-    pub(super) fn record_use(&self, expiry: Expiry) {
-        let until = self.waiters.engine.clock.now() + expiry.as_duration();
-        let mut known = self.used_until.lock();
-        *known = Some(until).max(*known);
-    }
-
-    /// Forgets what the client has known of the semaphore if it has let the capacity lease end. The nodes may have
-    /// new epochs since.
-    pub(crate) fn forget_if_outdated(&self, now: Instant) {
-        if self
-            .used_until
-            .lock()
-            .take_if(|until| *until <= now)
-            .is_none()
-        {
-            return;
-        }
-        self.candidates.lock().fill(None);
-        *self.known_since.lock() = now;
-        self.seems_full.store(false, Ordering::Relaxed);
-    }
-
-    /// Returns the name of a slot, whose `number` must be below the number of slots.
-    pub(crate) fn slot_name(&self, number: u32) -> LockName {
-        let derive = || {
-            self.door
-                .slot(number)
-                .expect("`of` has checked a longer name")
-        };
-        self.slot_names[number as usize].get_or_init(derive).clone()
+        let known = all.entry((door.clone(), slots)).or_default();
+        known.upgrade().unwrap_or_else(|| {
+            let offers = Arc::new(Self {
+                waiters: Arc::clone(waiters),
+                door: door.clone(),
+                slots,
+                created: waiters.engine.clock.now(),
+                candidates: Ordered::new(vec![None; waiters.engine.nodes.len()]),
+                candidate_added: Notify::new(),
+                full_search: tokio::sync::Mutex::default(),
+                all_queues: tokio::sync::Mutex::default(),
+                seems_full: AtomicBool::new(false),
+                inboxes: AtomicUsize::new(0),
+                last_renewal: Ordered::default(),
+            });
+            *known = Arc::downgrade(&offers);
+            offers
+        })
     }
 
     /// Records that node `index` has answered in `epoch`.
@@ -159,7 +108,6 @@ impl Offers {
     /// Records that a majority has renewed the capacity lease. `sent` is when the request was sent.
     pub(crate) fn record_renewal(&self, sent: Instant, expiry: Expiry) {
         *self.last_renewal.lock() = Some((sent, expiry));
-        self.record_use(expiry);
     }
 
     /// Returns until when that renewal lasts.
@@ -220,8 +168,8 @@ impl Offers {
     pub(crate) fn are_taken(&self) -> bool {
         let engine = &self.waiters.engine;
         let (index, epoch) = self.dispatcher().unwrap_or((0, Fence::MAX));
-        let offer = self.offer_of(epoch, []);
-        engine.nodes[index].offer(&engine.client, &offer).is_some()
+        Offer::new(self.door.clone(), epoch, [])
+            .is_ok_and(|offer| engine.nodes[index].offer(&engine.client, &offer).is_some())
     }
 
     /// Returns true if the last offer has left callers waiting. New ones then need not search.
@@ -234,8 +182,7 @@ impl Offers {
     pub(crate) async fn search(self: Arc<Self>, count: usize) -> bool {
         // The best candidate may be the last to answer.
         let engine = &self.waiters.engine;
-        let known_since = *self.known_since.lock();
-        let end = known_since + self.time_step() * PATIENCE_STEPS;
+        let end = self.created + self.time_step() * PATIENCE_STEPS;
         loop {
             // Created before the check, so that it misses no candidate.
             let added = self.candidate_added.notified();
@@ -291,7 +238,7 @@ impl Offers {
         let slots = released
             .into_iter()
             .chain(chosen.into_iter().map(|slot| slot as u32));
-        let offer = self.offer_of(epoch, slots);
+        let offer = Offer::new(self.door.clone(), epoch, slots).ok()?;
 
         let sent = engine.clock.now();
         let answer = engine.nodes[index].offer(&engine.client, &offer)?;
@@ -304,15 +251,6 @@ impl Offers {
             _ => self.record_failure(index, sent),
         }
         offered
-    }
-
-    fn offer_of(&self, epoch: Fence, slots: impl IntoIterator<Item = u32>) -> Offer {
-        Offer {
-            door: self.door.clone(),
-            capacity: self.capacity.clone(),
-            epoch,
-            slots: slots.into_iter().map(|it| self.slot_name(it)).collect(),
-        }
     }
 
     /// Returns the unit for waits: a round trip to the dispatcher and a majority, but at least

@@ -57,12 +57,12 @@ impl Inbox {
         let inbox = shared.inboxes.lock().get(&number).and_then(Weak::upgrade)?;
 
         // Any program can publish a grant.
-        let slots = inbox.offers.slots;
+        let Offers { door, slots, .. } = &*inbox.offers;
         let slot = grant
             .name
             .slot_number()
             .filter(|slot| *slot < slots.number())?;
-        (inbox.offers.slot_name(slot) == grant.name).then_some(inbox)
+        (door.slot(slot).ok()? == grant.name).then_some(inbox)
     }
 
     /// Writes this inbox's address into a token for the door, if its form allows that.

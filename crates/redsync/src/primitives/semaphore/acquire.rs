@@ -42,7 +42,7 @@ pub(super) struct PermitAcquisition {
     slots: Slots,
     permits: usize,
     capacity: CapacityLease,
-    pub(super) offers: Arc<Offers>,
+    offers: Arc<Offers>,
     door: Arc<Settings>,
     /// The settings that all slots share. They carry the semaphore's name.
     slot: Arc<Settings>,
@@ -100,8 +100,7 @@ impl PermitAcquisition {
         door.is_fenced = false;
         door.chosen_expiry = slot.expiry();
 
-        let offers = Offers::of(&call.waiters, &slot.name, slots)?;
-        offers.forget_if_outdated(call.began);
+        let offers = Offers::of(&call.waiters, &slot.name, slots);
         let capacity = CapacityLease::new(&slot, &offers, slots)?;
         slot.role = Role::Slot {
             call: Arc::clone(&call.unfinished),
@@ -115,6 +114,9 @@ impl PermitAcquisition {
             slot: Arc::clone(&slot),
             inbox: None,
         };
+
+        // Fails if the semaphore's name is too long to derive the names of its slots.
+        slot.name.slot(Slots::MOST)?;
 
         let acquiring = Acquiring::begin(&call.engine, &slot.name, call.began);
         Ok(Self {
@@ -329,7 +331,7 @@ impl PermitAcquisition {
     async fn wait_for_slots(&self, door: Guard, mut held: Guards) -> Result<Option<Guards>, Error> {
         let mut waits = JoinSet::new();
         for slot in 0..self.slots.number() {
-            let name = self.offers.slot_name(slot);
+            let name = self.slot.name.slot(slot)?;
             if held.iter().len() < self.permits && held.get(&name).is_none() {
                 // One task for each slot, so that a reply wakes only that slot's wait.
                 waits.spawn(wait_for_slot(&self.call, &self.slot, name).in_current_span());
@@ -465,7 +467,7 @@ impl PermitAcquisition {
     /// than `Taken`.
     async fn attempt_slots(&self, slots: Vec<u32>) -> (Guards, Option<Error>) {
         let attempt = async |slot: u32| {
-            let settings = self.slot.named(self.offers.slot_name(slot));
+            let settings = self.slot.named(self.slot.name.slot(slot)?);
             if self.is_try {
                 try_once(&self.call.engine, &settings, TryLimit::TimeoutsOnly).await
             } else {

@@ -36,7 +36,7 @@ impl CapacityLease {
         offers: &Arc<Offers>,
         slots: Slots,
     ) -> Result<Self, InvalidOption> {
-        let named = settings.named(offers.capacity.clone());
+        let named = settings.named(settings.name.slots_mark()?);
         let mut claim = named.config_for(slots.token()?, None).claim;
         // All clients share this token, so it keeps no holder from putting anything back.
         claim.quarantine_rule = None;
