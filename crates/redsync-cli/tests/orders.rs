@@ -43,6 +43,33 @@ fn a_failed_payment_says_so_and_runs_again_after_the_retry_that_it_names() {
 }
 
 #[test]
+fn a_payment_is_said_to_have_run_only_after_it_has_succeeded() {
+    let server = RedisServer::start();
+    let [payer, other] = [(); 2].map(|()| Machine::with_nodes([&server]));
+    let call = || once(&other, &["--at-most-once"], "pay", "echo paid");
+    let finish_payment = payer.fifo("finish");
+    let payment = payer.start(
+        "once --unknown run --at-most-once --expiry 10m --owner web-1 pay --schedule"
+            .split(' ')
+            .chain([RARELY, "-c", "echo > started; read _ < finish"]),
+    );
+    payer.wait_for_file("started");
+
+    let meanwhile = call();
+
+    meanwhile.exits(0);
+    meanwhile.stdout_is("");
+    meanwhile.stderr_has("\"pay\" started on web-1 ");
+    meanwhile.stderr_has("has not succeeded yet");
+
+    std::fs::write(finish_payment, "\n").unwrap();
+    payment.outcome().exits(0);
+    call().stderr_has("\"pay\" ran on web-1 ");
+    let _unrelated_holder = other.hold("pay");
+    call().stderr_has("\"pay\" ran on web-1 ");
+}
+
+#[test]
 fn a_pause_shows_in_calls_in_the_list_and_in_metrics() {
     let server = RedisServer::start();
     let machine = Machine::with_nodes([&server]);

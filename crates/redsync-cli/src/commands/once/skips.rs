@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redsync::inspect::{Holder, JobAttempt, JobState, LastRun, SkipReason};
+use redsync::inspect::{Holder, Job, JobAttempt, JobState, LastRun, SkipReason};
 use redsync_proto::Action;
 use redsync_proto::words::{clean, in_words, quoted};
 use serde_json::json;
@@ -157,11 +157,15 @@ impl Skips<'_> {
             false => format!("it is due again in {due_in}"),
         };
 
+        let job = self.read_at_most_once_job().await;
         let (kind, message) = if last.has_other_schedule {
             let why = format!("it ran on {who} under another schedule");
             let fix = "if these are two jobs, give each its own name";
             ("ran", format!("{name} is skipped, because {why}; {fix}"))
-        } else if self.has_failed().await {
+        } else if job.as_ref().is_some_and(|job| self.is_under_way(job)) {
+            let message = format!("{name} started on {who}{when}, and has not succeeded yet");
+            ("ran", message)
+        } else if job.as_ref().is_some_and(has_failed) {
             let why = "--at-most-once does not repeat it";
             let fix = format!("to retry it, run {retry}, and then call it again");
             let message = format!("{name} failed on {who}{when}, and {why}; {fix}");
@@ -183,19 +187,18 @@ impl Skips<'_> {
         }
     }
 
-    /// Returns true if the run on record has failed, and the call is not quiet.
-    async fn has_failed(&self) -> bool {
+    /// Reads a scheduled at-most-once job, whose record only shows that a run has started.
+    /// A quiet call saves this request.
+    async fn read_at_most_once_job(&self) -> Option<Job> {
         if !self.args.at_most_once || self.args.schedule.is_none() || self.report.quiet {
-            return false;
+            return None;
         }
-        let Ok(Some(job)) = self.client.redsync.job(&self.args.run.name).await else {
-            return false;
-        };
+        self.client.redsync.job(&self.args.run.name).await.ok()?
+    }
 
-        // A pause hides the failure in the job's state.
-        let time = |attempt: &Option<JobAttempt>| attempt.as_ref().map(|it| it.scheduled);
-        let is_last = time(&job.last_failure) > time(&job.last_success);
-        job.running.is_none() && (is_last || job.state(Duration::MAX) == JobState::Failed)
+    /// Returns true if the job's lock is held, and this call's time has no success.
+    fn is_under_way(&self, job: &Job) -> bool {
+        job.running.is_some() && time_of(job.last_success.as_ref()) < self.time
     }
 
     /// Prints the message. With `--quiet`, only a doubtful skip is reported, once for each skipped run.
@@ -237,4 +240,16 @@ impl Skips<'_> {
             None => self.time,
         }
     }
+}
+
+/// Returns true if the run on record has failed.
+fn has_failed(job: &Job) -> bool {
+    // A pause hides the failure in the job's state.
+    let is_last = time_of(job.last_failure.as_ref()) > time_of(job.last_success.as_ref());
+    job.running.is_none() && (is_last || job.state(Duration::MAX) == JobState::Failed)
+}
+
+/// Returns the scheduled time of `attempt`, in seconds since 1970.
+fn time_of(attempt: Option<&JobAttempt>) -> Option<u64> {
+    attempt.map(|attempt| attempt.scheduled.as_secs())
 }
