@@ -10,15 +10,15 @@
 //!
 //! These files draw the conclusions:
 //!
-//! * `history` finds the last success, the last failure and the current schedule among the entries.
+//! * `stored_runs` finds the last success, the last failure and the current schedule among the entries.
 //! * `timeline` gives each scheduled time its status. Calls, the job list, orders and the loop all ask it.
 //! * `query` counts the nodes' votes for one call, because a node that has restarted may have lost a record.
 
 pub(crate) mod entry;
-pub(crate) mod history;
 pub(crate) mod local_record;
 pub(crate) mod order;
 pub(crate) mod period;
 pub(crate) mod query;
 pub(crate) mod scheduled_time;
+pub(crate) mod stored_runs;
 pub(crate) mod timeline;

@@ -8,7 +8,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
 
-use crate::{Calendar, Entry, History, Holder, JobVote, KnownRun, LocalRecord, LockName, Obstacle};
+use crate::{
+    Calendar, Entry, Holder, JobVote, KnownRun, LocalRecord, LockName, Obstacle, StoredRuns,
+};
 use crate::{Order, Period, Quorum, ScheduledTime, Timeline, Uptime, token_id};
 
 /// What a call asks the nodes.
@@ -208,15 +210,15 @@ impl JobQuery {
     /// the votes.
     fn check_time(&self, time: ScheduledTime, readings: &[Reading], decision: &mut Decision) {
         let records = || readings.iter().flat_map(|reading| &reading.records);
-        let history = History {
+        let runs = StoredRuns {
             now: decision.clock.max(Duration::from_secs(time.time)),
             records: (records().filter_map(|it| Entry::parse(it.holder.clone()))).collect(),
-            ..History::default()
+            ..StoredRuns::default()
         };
         let (stored, calendar) = (decision.stored, self.calendar.clone());
-        let timeline = Timeline::new(history, stored, decision.local, decision.clock, calendar);
+        let timeline = Timeline::new(runs, stored, decision.local, decision.clock, calendar);
 
-        let last = timeline.history().record().map(Entry::id);
+        let last = timeline.runs().record().map(Entry::id);
         decision.record = records().find(|it| Some(it.id()) == last).cloned();
         decision.obstacle = timeline.obstacle(time);
         decision.local = timeline.local_record(time);

@@ -1,6 +1,6 @@
 //! Gives each scheduled time of a job one [`Status`] (protocol §12).
 //!
-//! A [`Timeline`] combines the job's history, its order, the machine's local record and the schedule. Two methods
+//! A [`Timeline`] combines the job's stored runs, its order, the machine's local record and the schedule. Two methods
 //! hold the rules: [`obstacle`](Timeline::obstacle) says what keeps a call from running a time, and
 //! [`status`](Timeline::status) adds how its attempts went. The answers for the job list, for orders and for the
 //! loop are all derived from those two.
@@ -19,7 +19,9 @@ use core::fmt::Debug;
 use core::time::Duration;
 
 use crate::job::order::millis;
-use crate::{Entry, Evidence, History, LocalRecord, LostRuns, Order, Registration, ScheduledTime};
+use crate::{
+    Entry, Evidence, LocalRecord, LostRuns, Order, Registration, ScheduledTime, StoredRuns,
+};
 
 /// The times of a schedule.
 pub trait Calendar: Debug + Send + Sync {
@@ -31,7 +33,7 @@ pub trait Calendar: Debug + Send + Sync {
 /// are never an [`Obstacle`].
 #[derive(Clone, Debug)]
 pub struct Timeline {
-    history: History,
+    runs: StoredRuns,
     /// The order on the nodes.
     stored: Order,
     /// The order that holds: the stored one, and what only the machine remembers.
@@ -97,7 +99,7 @@ impl Timeline {
     /// Creates the timeline of a job whose nodes have the `stored` order, and whose clock shows `clock`. Without a
     /// `calendar`, the interval between the job's last two times repeats.
     pub fn new(
-        mut history: History,
+        mut runs: StoredRuns,
         stored: Order,
         mut local: LocalRecord,
         clock: Duration,
@@ -113,20 +115,20 @@ impl Timeline {
             local.order.skip = None;
         }
         let local = local.reconcile(&stored, clock, ScheduledTime::TOLERANCE);
-        history.apply(&stored);
+        runs.apply(&stored);
 
         let [stored, order] = [stored, local.order].map(|mut order| {
             if let Some(calendar) = &calendar {
                 order.follow_edit(&**calendar);
                 order.complete_retry(&**calendar, &stored);
             }
-            if let Some(record) = history.record() {
+            if let Some(record) = runs.record() {
                 order.end_retry_at(record.scheduled);
             }
             order
         });
         Self {
-            history,
+            runs,
             stored,
             order,
             local,
@@ -136,7 +138,7 @@ impl Timeline {
 
     /// Returns what keeps a call from running `time`.
     pub fn obstacle(&self, time: ScheduledTime) -> Option<Obstacle> {
-        let record = self.history.record();
+        let record = self.runs.record();
         let is_remembered = self.local.run.is_some_and(|run| {
             let is_lost = record.is_none_or(|record| record.id() != run.id);
             is_lost && time.time <= run.began.as_secs()
@@ -168,7 +170,7 @@ impl Timeline {
             return status;
         }
 
-        let now = self.history.now.as_secs();
+        let now = self.runs.now.as_secs();
         match obstacle {
             Some(Obstacle::Record) => Status::Recorded,
             Some(Obstacle::LocalRun) => Status::Unknown,
@@ -189,16 +191,16 @@ impl Timeline {
 
     /// Returns the status that the last attempt gives `time`, if that has started.
     fn status_of_attempt(&self, time: ScheduledTime) -> Option<Status> {
-        let history = &self.history;
+        let runs = &self.runs;
         let covers = |entry: &Entry| entry.scheduled.covers(time);
-        if !history.last_attempt().is_some_and(covers) {
+        if !runs.last_attempt().is_some_and(covers) {
             return None;
         }
 
         let is_running =
-            history.unfinished_start().is_some_and(covers) && history.crashed_start().is_none();
-        let failure = history.open_failure().filter(|failure| covers(failure));
-        Some(match (failure, history.last_success()) {
+            runs.unfinished_start().is_some_and(covers) && runs.crashed_start().is_none();
+        let failure = runs.open_failure().filter(|failure| covers(failure));
+        Some(match (failure, runs.last_success()) {
             _ if is_running => Status::Running,
             (Some(failure), _) if self.is_dismissed(failure) => Status::Skipped,
             (Some(_), _) => Status::Failed,
@@ -209,7 +211,7 @@ impl Timeline {
 
     /// Returns the status that a registration gives `time`, after the nodes have lost their data.
     fn status_of_lost_run(&self, time: ScheduledTime) -> Option<Status> {
-        let registration = Registration::in_entry(self.history.registration.as_ref()?);
+        let registration = Registration::in_entry(self.runs.registration.as_ref()?);
         match registration.lost? {
             LostRuns::Succeeded if registration.after.covers(time) => Some(Status::Recorded),
             // An operator who calls the time off afterwards has seen the alarm.
@@ -234,7 +236,7 @@ impl Timeline {
 
     fn precedes_pause(&self, failure: &Entry) -> bool {
         // A crash has no date until somebody stores it as a failure. Whoever gives a pause does that.
-        let has_date = self.history.crashed_start().is_none();
+        let has_date = self.runs.crashed_start().is_none();
         match (failure.ended(), self.order.pause) {
             (Some(ended), Some(pause)) => has_date && ended <= pause.number,
             _ => false,
@@ -243,20 +245,16 @@ impl Timeline {
 
     /// Returns true if the job already had the schedule of `time` at an earlier time.
     fn is_expected(&self, time: ScheduledTime) -> bool {
-        let mut earlier = self
-            .history
-            .baseline()
-            .into_iter()
-            .chain(self.history.record());
+        let mut earlier = self.runs.baseline().into_iter().chain(self.runs.record());
         earlier.any(|it| it.scheduled.schedule == time.schedule && !it.scheduled.covers(time))
     }
 }
 
 /// # For the job list
 impl Timeline {
-    /// Returns the job's history, without the records that its order has voided.
-    pub const fn history(&self) -> &History {
-        &self.history
+    /// Returns the job's stored runs, without the records that its order has voided.
+    pub const fn runs(&self) -> &StoredRuns {
+        &self.runs
     }
 
     /// Returns the order that holds.
@@ -266,11 +264,11 @@ impl Timeline {
 
     /// Returns `None` if the job is not listed.
     pub fn summary(&self) -> Option<Summary> {
-        let (history, current) = (&self.history, self.current()?);
+        let (runs, current) = (&self.runs, self.current()?);
         let unknown = self.unknown_times();
 
         // The latest time that needs no further start, and the first one that does.
-        let baseline = history.baseline()?.scheduled;
+        let baseline = runs.baseline()?.scheduled;
         let last = match unknown {
             Some((_, last)) if last.time > baseline.time => last,
             _ => baseline,
@@ -280,12 +278,8 @@ impl Timeline {
         let mut due = self.first_without_success(last);
 
         // A retry makes a time due that would otherwise count as done or called off.
-        if self.is_open(current) && history.holder.is_none() {
-            late_by = late_by.max(
-                history
-                    .now
-                    .saturating_sub(Duration::from_secs(current.time)),
-            );
+        if self.is_open(current) && runs.holder.is_none() {
+            late_by = late_by.max(runs.now.saturating_sub(Duration::from_secs(current.time)));
             due = due.min(current.time);
             if self.status_of_attempt(current).is_none() {
                 next = next.min(current.time);
@@ -296,21 +290,21 @@ impl Timeline {
             due,
             late_by,
             // All calls fail until the time of a future record, and none of them stores a failure.
-            is_failing: self.alarming_failure().is_some() || history.future_record().is_some(),
+            is_failing: self.alarming_failure().is_some() || runs.future_record().is_some(),
             is_unknown: unknown.is_some(),
         })
     }
 
     /// Returns the last failure, unless a success has followed, or an order silences it.
     fn alarming_failure(&self) -> Option<&Entry> {
-        let failure = self.history.open_failure()?;
+        let failure = self.runs.open_failure()?;
         let is_silenced =
             self.is_dismissed(failure) || self.is_paused() && self.precedes_pause(failure);
         if is_silenced { None } else { Some(failure) }
     }
 
     fn is_paused(&self) -> bool {
-        self.order.paused_until(self.history.now).is_some()
+        self.order.paused_until(self.runs.now).is_some()
     }
 
     /// Returns [`Summary::due`], if `last` is the latest time that needs no further start.
@@ -320,7 +314,7 @@ impl Timeline {
         let is_called_off =
             self.is_paused() || is_next_called_off || self.status(last) == Status::Skipped;
         let first = match self.alarming_failure() {
-            _ if self.history.future_record().is_some() => 0,
+            _ if self.runs.future_record().is_some() => 0,
             Some(failure) => self.first_failed_time(failure),
             None if is_called_off => next,
             None => self.first_unfinished_time().unwrap_or(next),
@@ -331,7 +325,7 @@ impl Timeline {
 
     /// Returns the first and the last of the times that are still unknown.
     fn unknown_times(&self) -> Option<(u64, ScheduledTime)> {
-        let registration = Registration::in_entry(self.history.registration.as_ref()?);
+        let registration = Registration::in_entry(self.runs.registration.as_ref()?);
         let LostRuns::Unknown { since, noticed } = registration.lost? else {
             return None;
         };
@@ -341,7 +335,7 @@ impl Timeline {
 
     /// Returns the first time since the last success, for a job whose last attempt is `failure`.
     fn first_failed_time(&self, failure: &Entry) -> u64 {
-        let Some((success, _)) = self.history.last_success() else {
+        let Some((success, _)) = self.runs.last_success() else {
             return 0;
         };
         let (success, failure) = (success.scheduled, failure.scheduled);
@@ -355,15 +349,15 @@ impl Timeline {
 
     /// Returns the first time since the last success, if an attempt is running.
     fn first_unfinished_time(&self) -> Option<u64> {
-        let history = &self.history;
-        let start = history.unfinished_start()?.scheduled;
+        let runs = &self.runs;
+        let start = runs.unfinished_start()?.scheduled;
         // During the job's first run, count from its registration, because times since then may have been missed. A
         // registration without text does not count: it is a tombstone, which took the job off the list.
-        let is_first = history
+        let is_first = runs
             .records
             .iter()
             .all(|it| it.scheduled.time == start.time);
-        let before = match (history.last_success(), &history.registration) {
+        let before = match (runs.last_success(), &runs.registration) {
             (Some((success, _)), _) => success.scheduled,
             (None, Some(it)) if is_first && it.text().is_some() => it.scheduled,
             (None, _) => return Some(start.time),
@@ -377,16 +371,16 @@ impl Timeline {
 
     /// Returns how long ago the run at `next` should have started, which follows the time `last`.
     fn late_by(&self, last: ScheduledTime, next: u64) -> Duration {
-        let history = &self.history;
-        let late_by = history.now.saturating_sub(Duration::from_secs(next));
+        let runs = &self.runs;
+        let late_by = runs.now.saturating_sub(Duration::from_secs(next));
 
         // A client may be unable to store its start. If it holds the lock, and requested that when the run was due,
         // then the run has started. The job is only late for the run after it, which we assume follows after the
         // same interval.
-        let asked_at = history.holder.as_ref().and_then(|holder| holder.since());
+        let asked_at = runs.holder.as_ref().and_then(|holder| holder.since());
         let is_held_for_next = next == last.until
             && asked_at.is_some_and(|at| last.is_early_for_next(Duration::from_millis(at)));
-        if is_held_for_next && history.unfinished_start().is_none() {
+        if is_held_for_next && runs.unfinished_start().is_none() {
             late_by.saturating_sub(last.gap())
         } else {
             late_by
@@ -398,14 +392,14 @@ impl Timeline {
 impl Timeline {
     /// Returns the latest time that has come. `None` if the job is not listed.
     pub fn current(&self) -> Option<ScheduledTime> {
-        let baseline = self.history.baseline()?.scheduled;
-        Some(self.time_at(baseline, self.history.now.as_secs()))
+        let baseline = self.runs.baseline()?.scheduled;
+        Some(self.time_at(baseline, self.runs.now.as_secs()))
     }
 
     /// Returns the time that runs next. It is in the past if the next call runs the job.
     pub fn next_run(&self) -> Option<u64> {
         let current = self.current()?;
-        if self.is_open(current) && self.history.holder.is_none() {
+        if self.is_open(current) && self.runs.holder.is_none() {
             Some(current.time)
         } else {
             Some(self.first_to_run_after(current))
@@ -429,14 +423,14 @@ impl Timeline {
 
     /// Returns true if a retry would repeat a run that has succeeded, and is on record.
     pub fn has_succeeded(&self) -> bool {
-        let Some(record) = self.history.record().map(|record| record.scheduled) else {
+        let Some(record) = self.runs.record().map(|record| record.scheduled) else {
             return false;
         };
         // After an edit of the schedule, the last run may be for an earlier time than the attempts before it.
-        if let (Some(success), Some(failure)) = (&self.history.success, self.history.open_failure())
+        if let (Some(success), Some(failure)) = (&self.runs.success, self.runs.open_failure())
             && success.scheduled == record
             && record.schedule != failure.scheduled.schedule
-            && self.history.now.as_secs() < record.until
+            && self.runs.now.as_secs() < record.until
             && self.current() == Some(failure.scheduled)
             && let (Some(succeeded), Some(failed)) =
                 (success.holder.since(), failure.holder.since())
@@ -448,7 +442,7 @@ impl Timeline {
         let time = match self.current() {
             Some(current) if self.is_expected(current) || record.covers(current) => current,
             // The job was taken off the list, or its new schedule has not had a time yet.
-            _ if self.history.now.as_secs() < record.until => record,
+            _ if self.runs.now.as_secs() < record.until => record,
             _ => return false,
         };
         record.covers(time) && self.status(time) == Status::Succeeded
@@ -537,12 +531,12 @@ impl Timeline {
         seen: Option<Status>,
         due: u64,
     ) -> Option<Registration> {
-        let history = &self.history;
+        let runs = &self.runs;
         let registered = self.status_of_lost_run(time);
         let do_nodes_know = self.status_of_attempt(time).is_some()
             || self.order.retries(time)
             || registered == Some(Status::Recorded);
-        if do_nodes_know || history.is_forgotten() {
+        if do_nodes_know || runs.is_forgotten() {
             return None;
         }
         let register = |after, lost| Some(Registration { after, lost });
@@ -563,11 +557,11 @@ impl Timeline {
         let listed_due = self.summary().map_or(due, |summary| summary.due);
         let unknown = Some(LostRuns::Unknown {
             since: due.min(listed_due).min(time.time),
-            noticed: millis(history.now).max(time.time * 1_000),
+            noticed: millis(runs.now).max(time.time * 1_000),
         });
         // After an edit of the schedule, the job may be behind although `time` was never expected.
         let was_behind =
-            seen == Some(Status::Skipped) && due <= time.time && history.baseline().is_none();
+            seen == Some(Status::Skipped) && due <= time.time && runs.baseline().is_none();
         if has_run || was_behind || self.order.calls_off(time) {
             return register(time, unknown);
         }
@@ -590,7 +584,7 @@ impl Timeline {
         let was_to_run = match seen {
             Some(status) => status != Status::Skipped,
             // The machine remembers an earlier run, and the nodes have none.
-            None => self.local.run.is_some() && self.history.last_attempt().is_none(),
+            None => self.local.run.is_some() && self.runs.last_attempt().is_none(),
         };
         was_to_run && !self.is_expected(time)
     }
@@ -601,10 +595,7 @@ impl Timeline {
     /// false if the machine has `seen` a status of `time`, because that is better evidence.
     fn may_have_lost_attempts(&self, time: ScheduledTime, seen: Option<Status>) -> bool {
         let has_order = self.stored != Order::default();
-        seen.is_none()
-            && has_order
-            && self.history.last_attempt().is_none()
-            && self.is_expected(time)
+        seen.is_none() && has_order && self.runs.last_attempt().is_none() && self.is_expected(time)
     }
 
     fn previous(&self, time: ScheduledTime) -> Option<ScheduledTime> {

@@ -17,8 +17,8 @@ use crate::admin::inspect::LockState;
 use crate::error::{Error, NodeError, Operation, OrderRefusal};
 use crate::node::{Holder, Search, Uptime};
 use crate::protocol::{
-    Action, Entry, EntryKind, History, InvalidOption, LocalRecord, LockName, Pattern, Period,
-    Registration, ScheduledTime, Timeline,
+    Action, Entry, EntryKind, InvalidOption, LocalRecord, LockName, Pattern, Period, Registration,
+    ScheduledTime, StoredRuns, Timeline,
 };
 use crate::redsync::Redsync;
 
@@ -212,7 +212,7 @@ impl Redsync {
             records = self.scheduled_records(&store).await?;
         }
         let mut snapshot = store.snapshot().await?.complete()?;
-        if action == Action::Retry && snapshot.history.lacks_outcome() {
+        if action == Action::Retry && snapshot.runs.lacks_outcome() {
             self.engine.clock.sleep(OUTCOME_DELAY).await;
             store.confirm_crash(&mut snapshot).await?;
         }
@@ -339,7 +339,7 @@ enum Scan {
 impl<'a> Controlled<'a> {
     fn new(redsync: &'a Redsync, store: JobStore, mut snapshot: Snapshot) -> Self {
         // Orders go by the nodes' clock.
-        snapshot.history.now = snapshot.clock;
+        snapshot.runs.now = snapshot.clock;
         Self {
             redsync,
             store,
@@ -354,9 +354,9 @@ impl<'a> Controlled<'a> {
     /// Looks for records with a period, unless the job keeps to a schedule. It may have moved from a schedule to a
     /// period, while its entries last.
     async fn scan_for_period(&mut self) -> Result<(), Error> {
-        let (history, name) = (&mut self.snapshot.history, &self.store.job);
-        let since = match history.baseline() {
-            Some(last) if history.now.as_secs() < last.scheduled.until => return Ok(()),
+        let (runs, name) = (&mut self.snapshot.runs, &self.store.job);
+        let since = match runs.baseline() {
+            Some(last) if runs.now.as_secs() < last.scheduled.until => return Ok(()),
             Some(last) => last.holder.since().unwrap_or(0),
             None => 0,
         };
@@ -385,10 +385,10 @@ impl<'a> Controlled<'a> {
 
         self.periodic = ListedRuns::in_listing(&listing, name, since);
         if !self.periodic.records.is_empty() {
-            *history = History {
-                now: history.now,
-                holder: history.holder.take(),
-                ..History::default()
+            *runs = StoredRuns {
+                now: runs.now,
+                holder: runs.holder.take(),
+                ..StoredRuns::default()
             };
         }
         Ok(())
@@ -397,15 +397,15 @@ impl<'a> Controlled<'a> {
     /// Lets the answer allow for what only this machine remembers. That is never written to the nodes, because the
     /// machine may have missed a resumption.
     fn add_local_record(&mut self, local: LocalStore) {
-        let history = &self.snapshot.history;
+        let runs = &self.snapshot.runs;
         // On loopback, the local record counts only for a job that runs at most once. Only such a job becomes
         // unknown there, so that state identifies one.
-        let is_at_most_once = history.start.as_ref().is_some_and(Entry::is_at_most_once)
+        let is_at_most_once = runs.start.as_ref().is_some_and(Entry::is_at_most_once)
             || self.timeline().summary().is_some_and(|it| it.is_unknown);
         let remembered = local.load();
         // A later run in the middle of the pause shows that this machine has missed its end.
         let is_outdated =
-            (remembered.order.pause.zip(history.last_attempt())).is_some_and(|(pause, last)| {
+            (remembered.order.pause.zip(runs.last_attempt())).is_some_and(|(pause, last)| {
                 (pause.number..pause.value).contains(&last.scheduled.time.saturating_mul(1_000))
                     && self.snapshot.stored.order.pause.is_none()
             });
@@ -421,7 +421,7 @@ impl<'a> Controlled<'a> {
 
     /// A long pause outlasts the records of a job with a period, so the order counts too.
     fn is_known(&self) -> bool {
-        self.snapshot.history.baseline().is_some()
+        self.snapshot.runs.baseline().is_some()
             || !self.periodic.records.is_empty()
             || self.snapshot.stored.order.proves_job()
     }
@@ -454,7 +454,7 @@ impl Controlled<'_> {
             return Ok(Err(OrderRefusal::UnknownJob));
         }
         if self.scan == Scan::Refused
-            && self.snapshot.history.last_attempt().is_none()
+            && self.snapshot.runs.last_attempt().is_none()
             && current.is_none()
         {
             return Ok(Err(OrderRefusal::CannotScan));
@@ -485,8 +485,8 @@ impl Controlled<'_> {
     }
 
     async fn is_running(&self) -> Result<bool, Error> {
-        if self.snapshot.history.holder.is_some() || self.periodic.records.is_empty() {
-            return Ok(self.snapshot.history.holder.is_some());
+        if self.snapshot.runs.holder.is_some() || self.periodic.records.is_empty() {
+            return Ok(self.snapshot.runs.holder.is_some());
         }
         // The scan has read records after the lock.
         let inspection = self.redsync.inspect(&self.store.job).await?;
@@ -513,13 +513,13 @@ impl Controlled<'_> {
             return Ok(Err(self.unknown()));
         }
         let Snapshot {
-            history,
+            runs,
             stored,
             clock,
             ..
         } = &mut self.snapshot;
         // The pause silences only an earlier failure, and a crash has no date yet.
-        if let Some(start) = history.crashed_start() {
+        if let Some(start) = runs.crashed_start() {
             self.store.store_crash(start, *clock, None).await;
         }
 
@@ -591,7 +591,7 @@ impl Controlled<'_> {
             paused_until,
             next,
             is_due: next.is_some_and(|next| next <= now),
-            is_running: self.snapshot.history.holder.is_some(),
+            is_running: self.snapshot.runs.holder.is_some(),
             ended_pause: None,
             ended_skip: None,
         })
@@ -600,8 +600,8 @@ impl Controlled<'_> {
     /// Keeps the job on the list `until` then. Its entries would expire 30 days after the first time that is called
     /// off.
     async fn keep_listed(&self, until: u64) {
-        let history = &self.snapshot.history;
-        let (Some(baseline), Some((text, zone))) = (history.baseline(), history.schedule()) else {
+        let runs = &self.snapshot.runs;
+        let (Some(baseline), Some((text, zone))) = (runs.baseline(), runs.schedule()) else {
             return;
         };
         let after = baseline.scheduled;
@@ -609,7 +609,7 @@ impl Controlled<'_> {
             return;
         }
 
-        let registration = match history.registration.as_ref().map(Registration::in_entry) {
+        let registration = match runs.registration.as_ref().map(Registration::in_entry) {
             Some(registration) if registration.after == after => registration,
             _ => Registration { after, lost: None },
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::store::snapshot::Snapshot;
 use crate::node::Holder;
-use crate::protocol::{Entry, Evidence, History, LocalRecord, LockName, Summary, Timeline};
+use crate::protocol::{Entry, Evidence, LocalRecord, LockName, StoredRuns, Summary, Timeline};
 
 /// What the nodes know about a job with a schedule: the result of
 /// [`Redsync::job`](crate::Redsync::job).
@@ -66,17 +66,17 @@ impl Job {
     /// Returns `None` if the job is unknown, or was taken off the list.
     pub(super) fn new(name: LockName, snapshot: &Snapshot) -> Option<Self> {
         let timeline: Timeline = snapshot.timeline(LocalRecord::default());
-        let (summary, history) = (timeline.summary()?, timeline.history());
-        let paused_until = timeline.order().paused_until(history.now);
+        let (summary, runs) = (timeline.summary()?, timeline.runs());
+        let paused_until = timeline.order().paused_until(runs.now);
         Some(Self {
             name,
-            schedule: history.schedule().map(|(text, _)| text.to_owned()),
+            schedule: runs.schedule().map(|(text, _)| text.to_owned()),
             next: Duration::from_secs(summary.next),
             due: Duration::from_secs(summary.due),
-            running: history.holder.clone(),
-            running_for: history.running_for(),
-            last_success: JobAttempt::last_success(history),
-            last_failure: JobAttempt::last_failure(history),
+            running: runs.holder.clone(),
+            running_for: runs.running_for(),
+            last_success: JobAttempt::last_success(runs),
+            last_failure: JobAttempt::last_failure(runs),
             paused_until,
             paused_by: paused_until.and(snapshot.stored.paused_by.clone()),
             summary,
@@ -153,20 +153,20 @@ impl JobAttempt {
         }
     }
 
-    fn last_success(history: &History) -> Option<Self> {
-        Some(match history.last_success()? {
+    fn last_success(runs: &StoredRuns) -> Option<Self> {
+        Some(match runs.last_success()? {
             (success, Evidence::Certain) => Self::new(success, JobOutcome::Succeeded, None),
             (record, Evidence::OnlyRecord) => Self::new(record, JobOutcome::Unknown, None),
         })
     }
 
-    fn last_failure(history: &History) -> Option<Self> {
-        if let Some(record) = history.future_record() {
+    fn last_failure(runs: &StoredRuns) -> Option<Self> {
+        if let Some(record) = runs.future_record() {
             let reason = "its run record is for a future time, so a clock is or was wrong";
             return Some(Self::new(record, JobOutcome::Failed, Some(reason)));
         }
-        let failure = history.last_failure()?;
-        Some(if failure.is_crash() || history.crashed_start().is_some() {
+        let failure = runs.last_failure()?;
+        Some(if failure.is_crash() || runs.crashed_start().is_some() {
             Self::new(failure, JobOutcome::Crashed, Some(Entry::CRASH_REASON))
         } else {
             Self::new(failure, JobOutcome::Failed, failure.text())

@@ -140,8 +140,8 @@ impl Redsync {
     /// If dropped midway, the job may be on the list or not.
     pub async fn forget_job(&self, name: impl AsRef<str>) -> Result<bool, Error> {
         let store = JobStore::for_operator(&self.engine, name.as_ref())?;
-        let history = store.snapshot().await?.complete()?.history;
-        let (Some(_), Some((time, attempt))) = (history.baseline(), history.tombstone()) else {
+        let runs = store.snapshot().await?.complete()?.runs;
+        let (Some(_), Some((time, attempt))) = (runs.baseline(), runs.tombstone()) else {
             return Ok(false);
         };
         store.forget(time, attempt).await?;
@@ -173,7 +173,7 @@ impl Redsync {
         let mut suspects = Vec::new();
         for (store, snapshot) in stores.iter().zip(&mut snapshots) {
             match snapshot {
-                Ok(snapshot) if snapshot.history.lacks_outcome() => {
+                Ok(snapshot) if snapshot.runs.lacks_outcome() => {
                     suspects.push((store, snapshot));
                 }
                 _ => {}

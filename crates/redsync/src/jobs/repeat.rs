@@ -353,15 +353,15 @@ impl RepeatLoop {
         snapshot: &mut Snapshot,
     ) -> Timeline {
         let (time, timeline) = (round.time, call.timeline(snapshot));
-        let history = timeline.history();
+        let runs = timeline.runs();
         // A loop that starts with a new schedule lists it at once. Later, it must not fight a newer deployment.
         let is_listed = if round.is_start {
-            let has_schedule = history
+            let has_schedule = runs
                 .baseline()
                 .is_some_and(|it| it.scheduled.schedule == time.schedule);
-            has_schedule && history.schedule().is_some() || timeline.is_open(time)
+            has_schedule && runs.schedule().is_some() || timeline.is_open(time)
         } else {
-            history.registration.is_some() || history.last_attempt().is_some()
+            runs.registration.is_some() || runs.last_attempt().is_some()
         };
 
         let due = self.due.unwrap_or(time.time);

@@ -45,7 +45,7 @@ fn entry(time: ScheduledTime, words: &str) -> Option<Entry> {
 /// A job that runs at 02:00, as seen at noon of day 10.
 #[derive(Default)]
 struct Job {
-    history: History,
+    runs: StoredRuns,
     order: Order,
     local: LocalRecord,
 }
@@ -53,9 +53,9 @@ struct Job {
 impl Job {
     fn succeeded_on(day: u64) -> Self {
         let mut job = Self::default();
-        job.history.records.extend(entry(night(day), ""));
-        job.history.start = entry(night(day), "attempt=1 | text");
-        job.history.success = entry(night(day), "attempt=1");
+        job.runs.records.extend(entry(night(day), ""));
+        job.runs.start = entry(night(day), "attempt=1 | text");
+        job.runs.success = entry(night(day), "attempt=1");
         job
     }
 
@@ -63,8 +63,8 @@ impl Job {
     fn failed_at(hour: u64) -> Self {
         let mut job = Self::succeeded_on(9);
         let words = format!("attempt=2 ended={}", at(10, hour).as_millis());
-        job.history.start = entry(night(10), "attempt=2 | text");
-        job.history.failure = entry(night(10), &words);
+        job.runs.start = entry(night(10), "attempt=2 | text");
+        job.runs.failure = entry(night(10), &words);
         job
     }
 
@@ -91,7 +91,7 @@ impl Job {
             .timeline()
             .lost_runs(night(10), at_most_once, None, night(10).time);
         let registration = lost.unwrap();
-        self.history.registration = entry(
+        self.runs.registration = entry(
             registration.after,
             &format!("{}| text", registration.words()),
         );
@@ -101,17 +101,11 @@ impl Job {
 
     fn under(&self, schedule: Daily) -> Timeline {
         let now = at(10, 12);
-        let history = History {
+        let runs = StoredRuns {
             now,
-            ..self.history.clone()
+            ..self.runs.clone()
         };
-        Timeline::new(
-            history,
-            self.order,
-            self.local,
-            now,
-            Some(Arc::new(schedule)),
-        )
+        Timeline::new(runs, self.order, self.local, now, Some(Arc::new(schedule)))
     }
 
     fn timeline(&self) -> Timeline {
@@ -274,7 +268,7 @@ fn a_retry_that_names_no_time_overrules_only_a_pause_that_the_nodes_have_lost() 
 #[test]
 fn a_registration_that_an_order_has_prolonged_shows_no_missed_payment() {
     let mut job = Job::default();
-    job.history.registration = entry(night(9), "| text");
+    job.runs.registration = entry(night(9), "| text");
     assert_eq!(job.timeline().lost_runs(night(10), true, None, 0), None);
 
     let job = job.ordered(|order| order.resume(at(9, 12), None));

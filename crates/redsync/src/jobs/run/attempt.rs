@@ -74,7 +74,7 @@ impl Attempt {
             return None;
         };
         // Usually the records show that nothing was missed. If they do not, a failed attempt may have left none.
-        if timeline.history().record().is_some() && timeline.missed_before(time).is_none() {
+        if timeline.runs().record().is_some() && timeline.missed_before(time).is_none() {
             return None;
         }
         let reading = self
@@ -100,16 +100,16 @@ impl Attempt {
         let (Some(log), Some(snapshot)) = (&self.log, earlier.get().await) else {
             return;
         };
-        let mut history = snapshot.history.clone();
+        let mut runs = snapshot.runs.clone();
         // An earlier attempt has lost the lock, even if some node still has its lease.
-        if history
+        if runs
             .start
             .as_ref()
             .is_some_and(|it| it.scheduled.time <= self.scheduled.as_secs())
         {
-            history.holder = None;
+            runs.holder = None;
         }
-        if let Some(start) = history.crashed_start() {
+        if let Some(start) = runs.crashed_start() {
             (self
                 .call
                 .store

@@ -110,7 +110,7 @@ impl Call {
         let mut snapshot = Box::pin(store.snapshot()).await?;
         // A call may come slightly before its time.
         if let Run::Scheduled(time) = self.run {
-            snapshot.history.now = snapshot.history.now.max(Duration::from_secs(time.time));
+            snapshot.runs.now = snapshot.runs.now.max(Duration::from_secs(time.time));
         }
         Ok(snapshot)
     }
@@ -127,7 +127,7 @@ impl Call {
             events::job_is_unknown(&self.store.job);
         }
         let registering = self.store.register(registration, &self.job.schedule, 0);
-        snapshot.history.registration = Box::pin(registering).await;
+        snapshot.runs.registration = Box::pin(registering).await;
     }
 
     pub(super) fn part_that_counts(&self, mut local: LocalRecord) -> LocalRecord {

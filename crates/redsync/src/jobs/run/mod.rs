@@ -507,7 +507,7 @@ impl JobCall {
         let mut snapshot = call.snapshot(call.query_timeout()).await?;
         if let Some(reason) = call.waits_for_its_day(&snapshot)? {
             // From here on, the job's times are made up like any other's.
-            let registered = snapshot.history.registration.as_ref();
+            let registered = snapshot.runs.registration.as_ref();
             if registered.is_none_or(|it| it.scheduled.schedule != time.schedule) {
                 call.register(
                     Registration {
@@ -543,7 +543,7 @@ impl Call {
     fn waits_for_its_day(&self, snapshot: &Snapshot) -> Result<Option<SkipReason>, Error> {
         match (self.run, &snapshot.entries_error) {
             (Run::Scheduled(time), _)
-                if !snapshot.history.is_new() || self.timeline(snapshot).is_open(time) =>
+                if !snapshot.runs.is_new() || self.timeline(snapshot).is_open(time) =>
             {
                 Ok(None)
             }

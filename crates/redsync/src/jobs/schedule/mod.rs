@@ -17,7 +17,7 @@ use self::cron::{Cron, LONGEST_GAP_DAYS, conflict_with_quartz};
 use crate::error::Error;
 use crate::jobs::store::entries::ScheduleLabel;
 use crate::protocol::words::{Message, quoted};
-use crate::protocol::{Calendar, History, InvalidOption, ScheduledTime};
+use crate::protocol::{Calendar, InvalidOption, ScheduledTime, StoredRuns};
 
 /// Returns the first `count` times of `schedule` after `now`, each also formatted in the schedule's
 /// time zone. The `redsync` command uses this.
@@ -96,15 +96,15 @@ impl Schedule {
     }
 
     /// Returns the schedule that a job's entries name, in the time zone of its callers.
-    pub(super) fn in_history(history: &History) -> Option<Arc<dyn Calendar>> {
-        let (text, zone) = history.schedule()?;
+    pub(super) fn in_entries(runs: &StoredRuns) -> Option<Arc<dyn Calendar>> {
+        let (text, zone) = runs.schedule()?;
         let mut schedule = Self::parse(text).ok()?;
         if let Some(Ok(zone)) = zone.map(|name| find_time_zone(Some(&name))) {
             schedule.zone = zone;
         }
 
         // Of a zone that has no name, the entries have only the offset from UTC.
-        let time = history.baseline()?.scheduled;
+        let time = runs.baseline()?.scheduled;
         let own = schedule.offsets(time.time.cast_signed(), time.until.cast_signed());
         if own != time.offsets
             && let Some([_, offset]) = time.offsets

@@ -51,7 +51,7 @@ impl JobStore {
         Entry::parse(Holder::new(token.as_str(), TimeLeft::Unknown))
     }
 
-    /// Stores the [tombstone](crate::protocol::History::tombstone) of `time` and `attempt`.
+    /// Stores the [tombstone](crate::protocol::StoredRuns::tombstone) of `time` and `attempt`.
     pub(crate) async fn forget(&self, time: ScheduledTime, attempt: u32) -> Result<(), Error> {
         let words = format!("forgotten={attempt}");
         let tombstone = self.new_entry(EntryKind::Registration, time, words);

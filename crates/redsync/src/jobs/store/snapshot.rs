@@ -12,18 +12,18 @@ use crate::error::Error;
 use crate::events::RequestKind;
 use crate::node::{Holder, Look, Node, NodeFault};
 use crate::protocol::{
-    Calendar, Entry, EntryKind, History, LocalRecord, LockName, ScheduledTime, Timeline, median,
+    Calendar, Entry, EntryKind, LocalRecord, LockName, ScheduledTime, StoredRuns, Timeline, median,
 };
 use crate::sync::join_all;
 
 /// What a majority of nodes stored about a job at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
-    pub(crate) history: History,
+    pub(crate) runs: StoredRuns,
     pub(crate) stored: StoredOrder,
     /// The nodes' clock.
     pub(crate) clock: Duration,
-    /// Why the history has no entries. A user who may not read them can still run the job.
+    /// Why the entries are missing. A user who may not read them can still run the job.
     pub(crate) entries_error: Option<Error>,
 }
 
@@ -36,7 +36,7 @@ impl Snapshot {
     /// Returns the job's timeline under the schedule that its entries name.
     pub(crate) fn timeline(&self, local: LocalRecord) -> Timeline {
         #[cfg(feature = "schedule")]
-        let calendar = crate::jobs::schedule::Schedule::in_history(&self.history);
+        let calendar = crate::jobs::schedule::Schedule::in_entries(&self.runs);
         #[cfg(not(feature = "schedule"))]
         let calendar = None;
         self.timeline_under(calendar, local)
@@ -47,8 +47,8 @@ impl Snapshot {
         calendar: Option<Arc<dyn Calendar>>,
         local: LocalRecord,
     ) -> Timeline {
-        let history = self.history.clone();
-        Timeline::new(history, self.stored.order, local, self.clock, calendar)
+        let runs = self.runs.clone();
+        Timeline::new(runs, self.stored.order, local, self.clock, calendar)
     }
 }
 
@@ -98,7 +98,7 @@ impl JobStore {
         };
 
         let stored = StoredOrder::merged(orders);
-        let mut history = History {
+        let mut runs = StoredRuns {
             now,
             holder: self.holder(locks.clone().map(|look| look.holder.as_ref()).collect()),
             records: (records.filter_map(|look| Entry::parse(look.holder.clone()?))).collect(),
@@ -107,9 +107,9 @@ impl JobStore {
             success: latest(EntryKind::Success),
             failure: latest(EntryKind::Failure),
         };
-        history.apply(&stored.order);
+        runs.apply(&stored.order);
         Ok(Snapshot {
-            history,
+            runs,
             stored,
             clock: median(locks.map(clock)),
             entries_error: entries.err(),
@@ -120,10 +120,10 @@ impl JobStore {
     /// its outcome while it releases the lock, so that may have been on its way.
     pub(crate) async fn confirm_crash(&self, first: &mut Snapshot) -> Result<(), Error> {
         let mut second = self.snapshot().await?.complete()?;
-        if second.history.crashed_start().is_some() {
+        if second.runs.crashed_start().is_some() {
             // A frequent job may be at the end of yet another attempt, whose outcome is on its way. So judge the start
             // that was seen first against the outcomes that are stored now.
-            second.history.start = first.history.start.take();
+            second.runs.start = first.runs.start.take();
         }
         *first = second;
         Ok(())

@@ -11,7 +11,7 @@ use crate::{Entry, Holder, Order, ScheduledTime, token_id};
 
 /// What the nodes store about the runs of a scheduled job.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct StoredRuns {
     /// The reader's clock.
     pub now: Duration,
     /// Who holds the job's lock.
@@ -38,7 +38,7 @@ pub enum Evidence {
 }
 
 /// # The schedule
-impl History {
+impl StoredRuns {
     /// Returns the entry that has the job's current schedule: the last attempt, or a registration that is newer.
     /// The times after its own are expected to run. `None` if the job is not listed.
     pub fn baseline(&self) -> Option<&Entry> {
@@ -109,7 +109,7 @@ impl History {
 }
 
 /// # The attempts
-impl History {
+impl StoredRuns {
     /// Drops the records that `order` has voided.
     pub fn apply(&mut self, order: &Order) {
         self.records.retain(|record| !order.voids(record.id()));
