@@ -243,8 +243,8 @@ impl EarlyRecord {
         let write_to = |node: Arc<dyn Node>| {
             let (this, record) = (Arc::clone(self), record.clone());
             async move {
-                let permit = |name: &LockName| this.permit_write(&node, name);
-                let written = record.write_to(&*node, Some(&permit)).await;
+                let check = |name: &LockName| this.check_write(&node, name);
+                let written = record.write_to(&*node, Some(&check)).await;
                 this.count_write(&node, written.as_ref().err());
 
                 let name = written?;
@@ -259,7 +259,7 @@ impl EarlyRecord {
 
     /// Remembers that `name` is about to be written on `node`. Fails if it is too late for that, as on a slow
     /// node after the others have failed.
-    fn permit_write(&self, node: &Arc<dyn Node>, name: &LockName) -> Result<(), NodeFault> {
+    fn check_write(&self, node: &Arc<dyn Node>, name: &LockName) -> Result<(), NodeFault> {
         let is_locked = self.lock.is_valid();
         let mut writes = self.writes.lock();
         if writes.is_withdrawn || !is_locked {

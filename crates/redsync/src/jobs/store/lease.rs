@@ -7,23 +7,23 @@ use crate::node::{Acquired, Claim, Holder, Look, Node, NodeFault, Succession, Ti
 use crate::protocol::{InvalidOption, LockName, Token};
 
 /// What a writer asks before each change to a node, with the name of its new lease. An error stops the write.
-pub(crate) type Permit<'a> = &'a (dyn Fn(&LockName) -> Result<(), NodeFault> + Sync);
+pub(crate) type WriteCheck<'a> = &'a (dyn Fn(&LockName) -> Result<(), NodeFault> + Sync);
 
 /// Allows each change.
-pub(super) const ALWAYS: Permit<'static> = &|_| Ok(());
+pub(super) const ALWAYS: WriteCheck<'static> = &|_| Ok(());
 
 /// Puts `claim` in the place of the `old` holder of its name. Returns false if another lease has that name.
 pub(super) async fn replace(
     node: &dyn Node,
     old: Option<&Holder>,
     claim: &Claim,
-    permit: Permit<'_>,
+    check: WriteCheck<'_>,
 ) -> Result<bool, NodeFault> {
     if let Some(old) = old {
-        permit(&claim.name)?;
+        check(&claim.name)?;
         release(node, &claim.name, old).await?;
     }
-    permit(&claim.name)?;
+    check(&claim.name)?;
     Ok(matches!(node.acquire(claim).await?, Acquired::Granted(_)))
 }
 

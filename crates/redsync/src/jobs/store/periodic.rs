@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::lease::{self, Permit, node_clock, time_left};
+use super::lease::{self, WriteCheck, node_clock, time_left};
 use super::order::StoredOrder;
 use super::records::{NewRecord, recorded_by_another};
 use super::{JobStore, NodeAnswer};
@@ -146,7 +146,7 @@ pub(super) async fn write(
     node: &dyn Node,
     period: Period,
     record: NewRecord,
-    permit: Permit<'_>,
+    check: WriteCheck<'_>,
 ) -> Result<LockName, NodeFault> {
     let reading = read(node, &record.job, period).await?;
     if let Some((last, ago)) = last_run(&reading, &record.order) {
@@ -171,12 +171,12 @@ pub(super) async fn write(
     for earlier in &reading.records {
         let token = earlier.holder.token();
         if token != claim.token.as_str() && Token::from_text(token).is_ok() {
-            permit(&claim.name)?;
+            check(&claim.name)?;
             lease::release(node, &earlier.name, &earlier.holder).await?;
         }
     }
 
-    let is_stored = lease::replace(node, None, &claim, permit).await?;
+    let is_stored = lease::replace(node, None, &claim, check).await?;
     if record.precedes_work && !is_stored {
         return Err(recorded_by_another());
     }

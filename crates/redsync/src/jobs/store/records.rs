@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::lease::{ALWAYS, Permit};
+use super::lease::{ALWAYS, WriteCheck};
 use super::{JobStore, periodic, scheduled};
 use crate::engine::broadcast::uptime_if;
 use crate::engine::patience::Patience;
@@ -33,12 +33,12 @@ impl NewRecord {
     pub(crate) async fn write_to(
         self,
         node: &dyn Node,
-        permit: Option<Permit<'_>>,
+        check: Option<WriteCheck<'_>>,
     ) -> Result<LockName, NodeFault> {
-        let permit = permit.unwrap_or(ALWAYS);
+        let check = check.unwrap_or(ALWAYS);
         match self.run {
-            Run::Periodic(period) => periodic::write(node, period, self, permit).await,
-            Run::Scheduled(time) => scheduled::write(node, time, self, permit).await,
+            Run::Periodic(period) => periodic::write(node, period, self, check).await,
+            Run::Scheduled(time) => scheduled::write(node, time, self, check).await,
         }
     }
 }

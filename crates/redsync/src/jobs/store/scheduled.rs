@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::lease::{self, Permit, node_clock};
+use super::lease::{self, WriteCheck, node_clock};
 use super::order::StoredOrder;
 use super::records::{NewRecord, recorded_by_another};
 use super::{JobStore, NodeAnswer};
@@ -68,7 +68,7 @@ pub(super) async fn write(
     node: &dyn Node,
     time: ScheduledTime,
     record: NewRecord,
-    permit: Permit<'_>,
+    check: WriteCheck<'_>,
 ) -> Result<LockName, NodeFault> {
     let mut claim = record.claim;
     // Retry if another caller's late write takes the name first.
@@ -98,7 +98,7 @@ pub(super) async fn write(
 
         claim.name = stored.names[place].clone();
         claim.expiry = Expiry::new(time.record_expiry(stored.clock)).map_err(lease::invalid)?;
-        if lease::replace(node, older, &claim, permit).await? {
+        if lease::replace(node, older, &claim, check).await? {
             return Ok(claim.name);
         }
     }
