@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use redsync_proto::{LocalRecord, LocalRun};
+use redsync_proto::{LocalRecord, LocalRun, Timestamp};
 
 use crate::store::nodes::Client;
 use crate::store::table::Table;
@@ -86,8 +86,8 @@ impl FormerRecord {
         (began > 0).then_some(LocalRun {
             began: Duration::from_millis(began),
             called: Duration::from_millis(called),
-            // It has no number, but no order can be about a run that began later.
-            retried: began,
+            // It names no retry, but no order can be about a run that began later.
+            retried: Some(Timestamp::from_millis(began)),
             id: 0,
         })
     }

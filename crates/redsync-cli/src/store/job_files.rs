@@ -15,7 +15,7 @@ use std::time::Duration;
 use const_fnv1a_hash::fnv1a_hash_str_64;
 use redsync::inspect::next_times;
 use redsync::{JobFile, JobMemory};
-use redsync_proto::{LocalRecord, Order, ScheduledTime};
+use redsync_proto::{LocalRecord, Order, ScheduledTime, Timestamp};
 
 use crate::report::Report;
 use crate::show::time::now_in_millis;
@@ -119,17 +119,12 @@ impl JobFiles {
         // The last time that the part is about, and a recent reading of the nodes' clock.
         let (last, now) = match part.run {
             Some(run) => (run.began, run.called),
-            None => {
-                let given = part
-                    .order
-                    .pause
-                    .map(|it| it.number)
-                    .max(part.order.skip.map(|it| it.number));
-                (
-                    Duration::from_secs(part.order.end()),
-                    given.map_or_default(Duration::from_millis),
-                )
-            }
+            None => (
+                Duration::from_secs(part.order.end().unwrap_or_default()),
+                part.order
+                    .called_off_at()
+                    .map_or_default(Timestamp::since_epoch),
+            ),
         };
         let expiry = Duration::from_secs(self.expiry_after(last).as_secs());
         match (stored, path.parent()) {

@@ -8,7 +8,7 @@ use alloc::format;
 use alloc::string::String;
 use core::str::FromStr;
 
-use crate::{Holder, InvalidOption, LockName, ScheduledTime, token_id};
+use crate::{Holder, InvalidOption, LockName, ScheduledTime, Timestamp, token_id};
 
 /// A lease whose token has the payload `TIME UNTIL HASH KEY=VALUE... | TEXT`. Readers skip the keys that they do
 /// not know. The run record of a scheduled time has this form too, without a text.
@@ -69,12 +69,13 @@ impl Entry {
         self.value("crashed") == Some(true)
     }
 
-    /// Returns when a failure was stored, in milliseconds since 1970 by the node's clock. If the entry does not say
-    /// that, returns when the attempt ended by its machine's clock.
-    pub fn ended(&self) -> Option<u64> {
+    /// Returns when a failure was stored, by the node's clock. If the entry does not say that, returns
+    /// when the attempt ended by its machine's clock.
+    pub fn ended(&self) -> Option<Timestamp> {
         let took = self.value("took").unwrap_or(0);
         let by_machine = self.holder.since().map(|since| since.saturating_add(took));
-        self.value("ended").or(by_machine)
+        self.value("ended")
+            .or(by_machine.map(Timestamp::from_millis))
     }
 
     pub(crate) fn is_same_attempt(&self, other: &Self) -> bool {
@@ -148,8 +149,8 @@ pub enum LostRuns {
     Unknown {
         /// The first of these times, in seconds since 1970.
         since: u64,
-        /// When they were registered, in milliseconds since 1970 by the nodes' clock. None of them is later.
-        noticed: u64,
+        /// When they were registered, by the nodes' clock. None of them is later.
+        noticed: Timestamp,
     },
 }
 

@@ -4,8 +4,8 @@
 
 use core::time::Duration;
 
-use crate::job::order::{millis, up_to};
-use crate::{Given, Order, ScheduledTime};
+use crate::job::order::up_to;
+use crate::{Given, Order, ScheduledTime, Timestamp};
 
 /// A job's last run, its pause and its skip, as one machine has last seen them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct LocalRun {
     /// The machine's last call, which decides whether a job with a period is called often.
     pub called: Duration,
     /// [`Order::retried`] when the machine saw the run. A later retry voids it.
-    pub retried: u64,
+    pub retried: Option<Timestamp>,
     /// The [id](crate::token_id) of the record.
     pub id: u32,
 }
@@ -36,13 +36,13 @@ impl LocalRecord {
     /// SAFETY RULE (protocol §12): a part from a clock that was ahead does not count. It would stop the job until
     /// that time, and no order could outvote it.
     ///
-    /// SAFETY RULE (protocol §12): a retry outvotes a run by its number, and not by a clock.
+    /// SAFETY RULE (protocol §12): a retry outvotes a run by its timestamp, and not by a clock.
     #[must_use]
     pub fn reconcile(self, stored: &Order, clock: Duration, lead: Duration) -> Self {
         let Self { run, mut order } = self;
-        let latest = millis(clock + ScheduledTime::TOLERANCE).max(stored.number);
-        order.pause.take_if(|pause| pause.number > latest);
-        order.skip.take_if(|skip| skip.number > latest);
+        let latest = Some(Timestamp::new(clock + ScheduledTime::TOLERANCE)).max(stored.changed);
+        order.pause.take_if(|pause| Some(pause.at) > latest);
+        order.skip.take_if(|skip| Some(skip.at) > latest);
 
         let run = run.filter(|run| {
             let is_future = run.began > clock + lead || run.retried > latest;
@@ -55,13 +55,14 @@ impl LocalRecord {
 
     /// Returns eight little-endian numbers of 48 bits: four for the run, and four for the order.
     pub fn to_bytes(self) -> [u8; 48] {
+        let millis = |timestamp| Timestamp::encode(Some(timestamp));
         let run = self.run.map_or([0; 4], |run| {
-            let (began, called) = (millis(run.began), millis(run.called));
-            [began, called, run.retried, run.id.into()]
+            let [began, called] = [run.began, run.called].map(Timestamp::new).map(millis);
+            [began, called, Timestamp::encode(run.retried), run.id.into()]
         });
         let (pause, skip) = (self.order.pause, self.order.skip);
-        let pause = pause.map_or([0; 2], |it| [it.number, it.value]);
-        let skip = skip.map_or([0; 2], |it| [it.number, it.value.time]);
+        let pause = pause.map_or([0; 2], |it| [millis(it.at), millis(it.value)]);
+        let skip = skip.map_or([0; 2], |it| [millis(it.at), it.value.time]);
 
         let numbers = [run, [pause[0], pause[1], skip[0], skip[1]]];
         core::array::from_fn(|index| numbers.as_flattened()[index / 6].to_le_bytes()[index % 6])
@@ -77,13 +78,13 @@ impl LocalRecord {
 
         let run = u32::try_from(id).ok().filter(|_| began > 0);
         let mut order = Order::default();
-        order.pause = given(paused, until);
+        order.pause = given(paused, Timestamp::from_millis(until));
         order.skip = given(skipped, up_to(time));
         Self {
             run: run.map(|id| LocalRun {
                 began: Duration::from_millis(began),
                 called: Duration::from_millis(called),
-                retried,
+                retried: Timestamp::decode(retried),
                 id,
             }),
             order,
@@ -91,8 +92,8 @@ impl LocalRecord {
     }
 }
 
-fn given<T>(number: u64, value: T) -> Option<Given<T>> {
-    (number > 0).then_some(Given { number, value })
+fn given<T>(millis: u64, value: T) -> Option<Given<T>> {
+    Timestamp::decode(millis).map(|at| Given { at, value })
 }
 
 #[cfg(test)]
@@ -115,9 +116,15 @@ mod tests {
 
         let copy = LocalRecord::from_bytes(bytes);
         let run = copy.run.unwrap();
-        let times = [run.began, run.called].map(millis);
-        assert_eq!((times, run.retried), ([numbers[0], numbers[1]], numbers[2]));
-        assert_eq!((run.id, copy.order.end()), (0xabcd_ef12, 1_804_766_400));
+        assert_eq!(
+            [run.began, run.called],
+            [numbers[0], numbers[1]].map(Duration::from_millis)
+        );
+        assert_eq!(run.retried, Some(Timestamp::from_millis(numbers[2])));
+        assert_eq!(
+            (run.id, copy.order.end()),
+            (0xabcd_ef12, Some(1_804_766_400))
+        );
         assert_eq!(copy.order.skip, given(numbers[6], up_to(numbers[7])));
         assert_eq!(copy.to_bytes(), bytes);
         assert_eq!(LocalRecord::from_bytes([0; 48]), LocalRecord::default());

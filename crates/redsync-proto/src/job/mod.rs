@@ -4,7 +4,7 @@
 //!
 //! * `scheduled_time`: one time of a schedule, which is also the content of its run record.
 //! * `period`: the run records of a job that has a period in place of a schedule.
-//! * `order`: the retry, skip and pause that operators have given.
+//! * `order`: the retry, skip and pause that operators have given, each with its `timestamp`.
 //! * `entry`: how the last attempts went, and which schedule the job has.
 //! * `local_record`: what one machine remembers, in case the nodes lose their data.
 //!
@@ -22,3 +22,4 @@ pub(crate) mod query;
 pub(crate) mod scheduled_time;
 pub(crate) mod stored_runs;
 pub(crate) mod timeline;
+pub(crate) mod timestamp;

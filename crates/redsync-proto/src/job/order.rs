@@ -4,26 +4,28 @@
 //! of each. So nodes, machines and operators that have missed one another still arrive at the same order.
 
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use core::time::Duration;
 
-use crate::{Calendar, InvalidOption, LockName, Period, ScheduledTime, Uptime};
+use crate::{Calendar, InvalidOption, LockName, Period, ScheduledTime, Timestamp, Uptime};
 
 /// What operators have decided about a job. The default decides nothing.
+///
+/// Its timestamps are by the nodes' clock, and each change gets a later one than the last.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Order {
-    /// When it was last changed. Such *numbers* are milliseconds since 1970 by the nodes' clock, and only rise.
-    pub number: u64,
-    /// No time runs before this one, in milliseconds since 1970.
-    pub pause: Option<Given<u64>>,
+    /// When it was last changed.
+    pub changed: Option<Timestamp>,
+    /// No time runs before this one.
+    pub pause: Option<Given<Timestamp>>,
     /// This time does not run, and neither does any of its schedule that its record would cover.
     pub skip: Option<Given<ScheduledTime>>,
-    /// The number of the last resumption, which ends each earlier pause and skip.
-    resumed: u64,
-    /// The last run is due again. The value is its scheduled time, or 0 if that is unknown.
-    pub retry: Option<Given<u64>>,
+    /// The last resumption, which ends each earlier pause and skip.
+    resumed: Option<Timestamp>,
+    /// The last run is due again. The value is its scheduled time, if that is known.
+    pub retry: Option<Given<Option<u64>>>,
     /// The [ids](token_id) of the records that were last removed on purpose, the latest first.
     removed: [Option<u32>; REMOVED],
 }
@@ -32,7 +34,7 @@ pub struct Order {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Given<T> {
     /// When it was given.
-    pub number: u64,
+    pub at: Timestamp,
     /// The content of the order.
     pub value: T,
 }
@@ -56,7 +58,7 @@ pub enum Action {
 impl Order {
     /// Calls off all times for `length`, in place of any earlier pause.
     pub fn pause(&mut self, now: Duration, length: Duration) {
-        self.pause = Some(self.give(now, millis(now.saturating_add(length))));
+        self.pause = Some(self.give(now, Timestamp::new(now.saturating_add(length))));
     }
 
     /// Calls off `time`. The skip of a later time stays.
@@ -71,20 +73,20 @@ impl Order {
     /// `skipped` is the time that the skip calls off, which differs from the stored one after an edit of the schedule.
     pub fn resume(&mut self, now: Duration, skipped: Option<u64>) {
         let keeps_skip = self.paused_until(now).is_some() && skipped > Some(now.as_secs());
-        let number = self.give(now, ()).number;
+        let resumed = self.give(now, ()).at;
         match &mut self.pause {
-            // The skip keeps its number, so that a later retry still overrules it.
-            Some(pause) if keeps_skip => pause.value = millis(now),
+            // The skip keeps its timestamp, so that a later retry still overrules it.
+            Some(pause) if keeps_skip => pause.value = Timestamp::new(now),
             _ => {
-                self.resumed = number;
-                self.end_at(millis(now));
+                self.resumed = Some(resumed);
+                self.end_at(Timestamp::new(now));
             }
         }
     }
 
     /// Makes the last run due again. Its `time` then runs even if it was called off.
     pub fn retry(&mut self, now: Duration, time: Option<u64>) {
-        self.retry = Some(self.give(now, time.unwrap_or_default()));
+        self.retry = Some(self.give(now, time));
     }
 
     /// Voids the record with this `id`, on each node and in each machine's copy that keeps it.
@@ -94,23 +96,30 @@ impl Order {
     }
 
     fn give<T>(&mut self, now: Duration, value: T) -> Given<T> {
-        self.number = millis(now).max(self.number.saturating_add(1));
-        Given {
-            number: self.number,
-            value,
+        let at = Timestamp::new(now).after(self.changed);
+        self.changed = Some(at);
+        Given { at, value }
+    }
+
+    /// Applies the last resumption to parts that have arrived or moved since.
+    fn apply_resumption(&mut self) {
+        if let Some(resumed) = self.resumed {
+            self.end_at(resumed);
         }
     }
 
-    /// Applies the last resumption, which took place at `end`, in milliseconds.
-    fn end_at(&mut self, end: u64) {
-        let resumed = self.resumed;
-        if let Some(pause) = self.pause.as_mut().filter(|it| it.number < resumed) {
+    /// Ends the parts that precede the last resumption, which took place at `end`.
+    fn end_at(&mut self, end: Timestamp) {
+        if let Some(pause) = &mut self.pause
+            && Some(pause.at) < self.resumed
+        {
             pause.value = pause.value.min(end);
         }
-        if let Some(skip) = self.skip.as_mut().filter(|it| it.number < resumed)
-            && skip.value.time > end / 1_000
+        if let Some(skip) = &mut self.skip
+            && Some(skip.at) < self.resumed
+            && skip.value.time > end.second()
         {
-            skip.value = up_to(end / 1_000);
+            skip.value = up_to(end.second());
         }
     }
 }
@@ -120,23 +129,23 @@ impl Order {
     /// Returns the order that has the later of each part.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
-        let (later, earlier) = if self.number >= other.number {
+        let (later, earlier) = if self.changed >= other.changed {
             (self, other)
         } else {
             (other, self)
         };
 
-        // A resumption shortens a part, and leaves its number.
+        // A resumption shortens a part, and leaves its timestamp.
         let (pauses, skips) = ([earlier.pause, later.pause], [earlier.skip, later.skip]);
         let mut merged = Self {
-            number: later.number,
+            changed: later.changed,
             pause: latest(pauses, |until| until),
             skip: latest(skips, |skipped| skipped.time),
             resumed: later.resumed.max(earlier.resumed),
             retry: latest([earlier.retry, later.retry], |time| time),
             removed: first_distinct(later.removed.into_iter().chain(earlier.removed)),
         };
-        merged.end_at(merged.resumed);
+        merged.apply_resumption();
         merged
     }
 
@@ -152,7 +161,7 @@ impl Order {
     /// has removed the skipped time.
     pub(crate) fn follow_edit(&mut self, calendar: &dyn Calendar) {
         let Some(skip) = &mut self.skip else { return };
-        let (given, skipped) = (skip.number / 1_000, skip.value);
+        let (given, skipped) = (skip.at.second(), skip.value);
         let before = calendar.time_at(given);
         let Some(first) = before.and_then(|before| calendar.time_at(before.until)) else {
             return;
@@ -163,39 +172,40 @@ impl Order {
         // A skip that the old schedule would have used up by then drops no run of the new one.
         if is_edited && given < skipped.time && first.time < skipped.until {
             skip.value = first;
-            self.end_at(self.resumed);
+            self.apply_resumption();
         }
     }
 
     /// Lets a retry that names no time stand for the `calendar`'s time when it was given. Not if the `stored` order
     /// calls that off, because the operator was then told that the job is not due.
     pub(crate) fn complete_retry(&mut self, calendar: &dyn Calendar, stored: &Self) {
-        if let Some(retry) = self.retry.as_mut().filter(|retry| retry.value == 0)
-            && let Some(time) = calendar.time_at(retry.number / 1_000)
+        if let Some(retry) = self.retry.as_mut().filter(|retry| retry.value.is_none())
+            && let Some(time) = calendar.time_at(retry.at.second())
             && !stored.calls_off(time)
         {
-            retry.value = time.time;
+            retry.value = Some(time.time);
         }
     }
 
     /// Drops the retry if `recorded` is the run that followed it. A retry overrules a pause or a skip only once.
     pub(crate) fn end_retry_at(&mut self, recorded: ScheduledTime) {
-        self.retry
-            .take_if(|retry| recorded.time >= retry.value && recorded.until > retry.number / 1_000);
+        self.retry.take_if(|retry| {
+            Some(recorded.time) >= retry.value && recorded.until > retry.at.second()
+        });
     }
 
-    /// Returns the order without a pause or a skip that was given before `number`.
-    pub(crate) fn since(self, number: u64) -> Self {
+    /// Returns the order without a pause or a skip that was given before `moment`.
+    pub(crate) fn since(self, moment: Timestamp) -> Self {
         Self {
-            pause: self.pause.filter(|pause| pause.number >= number),
-            skip: self.skip.filter(|skip| skip.number >= number),
+            pause: self.pause.filter(|pause| pause.at >= moment),
+            skip: self.skip.filter(|skip| skip.at >= moment),
             ..self
         }
     }
 
     /// Returns the end of the pause, if that is after `now`.
     pub fn paused_until(&self, now: Duration) -> Option<Duration> {
-        Some(Duration::from_millis(self.pause?.value)).filter(|until| now < *until)
+        Some(self.pause?.value.since_epoch()).filter(|until| now < *until)
     }
 
     /// Returns true if a pause or a skip calls `time` off.
@@ -209,41 +219,51 @@ impl Order {
         let same = self.skip.filter(|skip| skip.value.time == time.time);
         let own = self.for_schedule(time.schedule).skip;
         let skip = same.or(own.filter(|skip| skip.value.covers(time)));
-        skip.is_some_and(|skip| !self.retries_after(skip.number, time))
+        skip.is_some_and(|skip| !self.retries_after(Some(skip.at), time))
     }
 
     /// Returns true if a pause calls `time` off.
     pub fn pauses(&self, time: ScheduledTime) -> bool {
         let pause = self
             .pause
-            .filter(|pause| time.time < pause.value.div_ceil(1_000));
-        pause.is_some_and(|pause| !self.retries_after(pause.number, time))
+            .filter(|pause| time.time < pause.value.next_second());
+        pause.is_some_and(|pause| !self.retries_after(Some(pause.at), time))
     }
 
     /// Returns true if the last retry is for `time`.
     pub fn retries(&self, time: ScheduledTime) -> bool {
-        self.retries_after(0, time)
+        self.retries_after(None, time)
     }
 
-    /// Returns true if `time` was retried after the order with this `number`. A retry that names a time is also for
+    /// Returns true if `time` was retried after the `other` part was given. A retry that names a time is also for
     /// the one that was current when it was given: the operator may not have known the caller's schedule or zone.
-    fn retries_after(&self, number: u64, time: ScheduledTime) -> bool {
-        self.retry.is_some_and(|retry| {
-            let was_current = (time.time..time.until).contains(&(retry.number / 1_000));
-            retry.number > number && (retry.value == time.time || retry.value != 0 && was_current)
-        })
+    fn retries_after(&self, other: Option<Timestamp>, time: ScheduledTime) -> bool {
+        let Some(Given {
+            at,
+            value: Some(retried),
+        }) = self.retry
+        else {
+            return false;
+        };
+        let was_current = (time.time..time.until).contains(&at.second());
+        Some(at) > other && (retried == time.time || was_current)
     }
 
-    /// Returns the second from which on no time is called off.
-    pub fn end(&self) -> u64 {
+    /// Returns the second from which on no time is called off. `None` without a pause or a skip.
+    pub fn end(&self) -> Option<u64> {
         let after_skip = self.skip.map(|skip| skip.value.time.saturating_add(1));
-        let end = after_skip.max(self.pause.map(|pause| pause.value.div_ceil(1_000)));
-        end.unwrap_or_default()
+        after_skip.max(self.pause.map(|pause| pause.value.next_second()))
     }
 
-    /// Returns the number of the last retry, or 0.
-    pub fn retried(&self) -> u64 {
-        self.retry.map_or_default(|retry| retry.number)
+    /// Returns when the later one of its pause and its skip was given.
+    pub fn called_off_at(&self) -> Option<Timestamp> {
+        let paused = self.pause.map(|pause| pause.at);
+        paused.max(self.skip.map(|skip| skip.at))
+    }
+
+    /// Returns when the last retry was given.
+    pub fn retried(&self) -> Option<Timestamp> {
+        self.retry.map(|retry| retry.at)
     }
 
     /// Returns true if the record with this `id` was removed on purpose.
@@ -262,8 +282,8 @@ impl Order {
         let (Some(retry), Uptime::AtLeast(uptime)) = (self.retry, uptime) else {
             return false;
         };
-        // A number may be a few milliseconds ahead. If it is further, a clock was wrong.
-        let ordered = Duration::from_millis(retry.number);
+        // A timestamp may be a few milliseconds ahead. If it is further, a clock was wrong.
+        let ordered = retry.at.since_epoch();
         (time..=clock.as_secs() + 1).contains(&ordered.as_secs())
             && clock.saturating_sub(ordered) <= uptime
     }
@@ -290,28 +310,27 @@ impl Order {
 
     /// Returns the TTL of its lease: 30 days after the job's next time, if that is at most `gap` after the [end](Self::end).
     pub fn expiry(&self, now: Duration, gap: Duration) -> Duration {
-        up_to(self.end()).record_expiry(now) + gap
+        up_to(self.end().unwrap_or(now.as_secs())).record_expiry(now) + gap
     }
 
     /// Returns the payload of its lease's token.
     pub fn payload(&self) -> String {
-        let pair = |part: Given<u64>| format!("{},{}", part.number, part.value);
+        let pause = |pause: Given<Timestamp>| format!("{},{}", pause.at, pause.value);
         let skip = |skip: Given<ScheduledTime>| {
             let time = skip.value.payload().replace(' ', "/");
-            format!("{},{time}", skip.number)
+            format!("{},{time}", skip.at)
         };
+        let retry =
+            |retry: Given<Option<u64>>| format!("{},{}", retry.at, retry.value.unwrap_or(NO_TIME));
         let ids = self.removed.iter().flatten().map(|id| format!("{id:x}"));
         let ids = Some(ids.collect::<Vec<_>>().join(",")).filter(|ids| !ids.is_empty());
 
         let parts = [
-            ("order", Some(format!("{}", self.number))),
-            ("pause", self.pause.map(pair)),
+            ("order", Some(Timestamp::encode(self.changed).to_string())),
+            ("pause", self.pause.map(pause)),
             ("skip", self.skip.map(skip)),
-            (
-                "resumed",
-                (self.resumed > 0).then(|| format!("{}", self.resumed)),
-            ),
-            ("retry", self.retry.map(pair)),
+            ("resumed", self.resumed.map(|resumed| resumed.to_string())),
+            ("retry", self.retry.map(retry)),
             ("removed", ids),
         ];
         let word = |(key, value): (&str, Option<String>)| Some(format!("{key}={}", value?));
@@ -325,17 +344,20 @@ impl Order {
             let mut words = payload.split(' ');
             words.find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
         };
-        let number = |text: &str| text.parse::<u64>().ok();
+        let timestamp = |text: &str| text.parse::<Timestamp>().ok();
         let ids = value("removed").unwrap_or_default().split(',');
 
         Some(Self {
-            number: value("order").and_then(number)?,
-            pause: Given::parse(value("pause"), number),
+            changed: Timestamp::decode(value("order")?.parse().ok()?),
+            pause: Given::parse(value("pause"), timestamp),
             skip: Given::parse(value("skip"), |time| {
                 ScheduledTime::in_payload(&time.replace('/', " "))
             }),
-            resumed: value("resumed").and_then(number).unwrap_or_default(),
-            retry: Given::parse(value("retry"), number),
+            resumed: value("resumed").and_then(timestamp),
+            retry: Given::parse(value("retry"), |time| match time.parse().ok()? {
+                NO_TIME => Some(None),
+                time => Some(Some(time)),
+            }),
             removed: first_distinct(ids.map(|id| u32::from_str_radix(id, 16).ok())),
         })
     }
@@ -343,9 +365,9 @@ impl Order {
 
 impl<T> Given<T> {
     fn parse(text: Option<&str>, parse: impl Fn(&str) -> Option<T>) -> Option<Self> {
-        let (number, value) = text?.split_once(',')?;
+        let (at, value) = text?.split_once(',')?;
         Some(Self {
-            number: number.parse().ok()?,
+            at: at.parse().ok()?,
             value: parse(value)?,
         })
     }
@@ -366,14 +388,10 @@ pub(crate) const fn up_to(time: u64) -> ScheduledTime {
     }
 }
 
-pub(crate) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns the part with the higher number, and of two equal ones that with the earlier `end`.
-fn latest<T: Copy>(parts: [Option<Given<T>>; 2], end: impl Fn(T) -> u64) -> Option<Given<T>> {
+/// Returns the part that was given later, and of two equal ones that with the earlier `end`.
+fn latest<T: Copy, E: Ord>(parts: [Option<Given<T>>; 2], end: impl Fn(T) -> E) -> Option<Given<T>> {
     let parts = parts.into_iter().flatten();
-    parts.max_by_key(|part| (part.number, Reverse(end(part.value))))
+    parts.max_by_key(|part| (part.at, Reverse(end(part.value))))
 }
 
 fn first_distinct(ids: impl Iterator<Item = Option<u32>>) -> [Option<u32>; REMOVED] {
@@ -387,6 +405,9 @@ fn first_distinct(ids: impl Iterator<Item = Option<u32>>) -> [Option<u32>; REMOV
 }
 
 const ANY_SCHEDULE: u32 = 0;
+
+/// What a stored retry has in place of a time that is unknown.
+const NO_TIME: u64 = 0;
 
 const NAME_SUFFIXES: [&str; 2] = ["order", "order:1"];
 

@@ -277,8 +277,7 @@ impl Reading {
         } = self.losses;
         let has_ledger = !is_sharded && self.records.iter().any(|record| record.is_in_ledger);
         let before = Duration::from_secs(time.time).saturating_sub(ScheduledTime::TOLERANCE);
-        let has_earlier_order =
-            self.order.number > 0 && Duration::from_millis(self.order.number) < before;
+        let has_earlier_order = (self.order.changed).is_some_and(|at| at.since_epoch() < before);
         was_flushed && self.records.is_empty() && !has_earlier_order || has_evicted && !has_ledger
     }
 

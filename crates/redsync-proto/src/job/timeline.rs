@@ -18,9 +18,9 @@ use alloc::sync::Arc;
 use core::fmt::Debug;
 use core::time::Duration;
 
-use crate::job::order::millis;
 use crate::{
     Entry, Evidence, LocalRecord, LostRuns, Order, Registration, ScheduledTime, StoredRuns,
+    Timestamp,
 };
 
 /// The times of a schedule.
@@ -215,7 +215,7 @@ impl Timeline {
         match registration.lost? {
             LostRuns::Succeeded if registration.after.covers(time) => Some(Status::Recorded),
             // An operator who calls the time off afterwards has seen the alarm.
-            LostRuns::Unknown { noticed, .. } if time.time <= noticed / 1_000 => {
+            LostRuns::Unknown { noticed, .. } if time.time <= noticed.second() => {
                 let is_dismissed = self.order.since(noticed).calls_off(time);
                 (!is_dismissed).then_some(Status::Unknown)
             }
@@ -238,7 +238,7 @@ impl Timeline {
         // A crash has no date until somebody stores it as a failure. Whoever gives a pause does that.
         let has_date = self.runs.crashed_start().is_none();
         match (failure.ended(), self.order.pause) {
-            (Some(ended), Some(pause)) => has_date && ended <= pause.number,
+            (Some(ended), Some(pause)) => has_date && ended <= pause.at,
             _ => false,
         }
     }
@@ -329,7 +329,7 @@ impl Timeline {
         let LostRuns::Unknown { since, noticed } = registration.lost? else {
             return None;
         };
-        let last = self.time_at(registration.after, noticed / 1_000);
+        let last = self.time_at(registration.after, noticed.second());
         (self.status(last) == Status::Unknown).then_some((since, last))
     }
 
@@ -452,11 +452,12 @@ impl Timeline {
     pub fn first_to_run_after(&self, last: ScheduledTime) -> u64 {
         let order = self.order.for_schedule(last.schedule);
         let skipped = order.skip.map_or_default(|skip| skip.value.until);
-        if order.end().max(skipped) <= last.until {
+        let end = order.end().unwrap_or_default();
+        if end.max(skipped) <= last.until {
             return last.until;
         }
 
-        let last_called_off = self.time_at(last, order.end().saturating_sub(1));
+        let last_called_off = self.time_at(last, end.saturating_sub(1));
         // In another time zone, the skipped run may be later than the order's end.
         let next = self.time_at(last, last_called_off.until);
         if order.calls_off(next) {
@@ -557,7 +558,7 @@ impl Timeline {
         let listed_due = self.summary().map_or(due, |summary| summary.due);
         let unknown = Some(LostRuns::Unknown {
             since: due.min(listed_due).min(time.time),
-            noticed: millis(runs.now).max(time.time * 1_000),
+            noticed: Timestamp::new(runs.now).max(Timestamp::from_second(time.time)),
         });
         // After an edit of the schedule, the job may be behind although `time` was never expected.
         let was_behind =

@@ -18,7 +18,7 @@ use crate::error::{Error, NodeError, Operation, OrderRefusal};
 use crate::node::{Holder, Search, Uptime};
 use crate::protocol::{
     Action, Entry, EntryKind, InvalidOption, LocalRecord, LockName, Pattern, Period, Registration,
-    ScheduledTime, StoredRuns, Timeline,
+    ScheduledTime, StoredRuns, Timeline, Timestamp,
 };
 use crate::redsync::Redsync;
 
@@ -406,7 +406,7 @@ impl<'a> Controlled<'a> {
         // A later run in the middle of the pause shows that this machine has missed its end.
         let is_outdated =
             (remembered.order.pause.zip(runs.last_attempt())).is_some_and(|(pause, last)| {
-                (pause.number..pause.value).contains(&last.scheduled.time.saturating_mul(1_000))
+                (pause.at..pause.value).contains(&Timestamp::from_second(last.scheduled.time))
                     && self.snapshot.stored.order.pause.is_none()
             });
         if local_record::counts(&self.store.engine, is_at_most_once) && !is_outdated {
@@ -557,13 +557,13 @@ impl Controlled<'_> {
     /// Stores the order, which is about the `scheduled` time, and returns what follows from it.
     async fn write(&self, scheduled: Option<u64>) -> Result<Ordered, Error> {
         let (order, now) = (self.snapshot.stored.order, self.snapshot.clock);
-        let timeline = self.timeline();
+        let (timeline, end) = (self.timeline(), order.end().unwrap_or_default());
 
         // The order must outlast its end, because a late call can still run a scheduled time until the next time
         // comes. If the nodes have lost the job, it must last until each machine that remembers the job has called.
         let until_next = timeline.current().map(|current| {
             let next = timeline.first_to_run_after(current);
-            let after_order = next.saturating_sub(order.end().max(now.as_secs()));
+            let after_order = next.saturating_sub(end.max(now.as_secs()));
             Duration::from_secs(after_order).max(current.gap() * 2)
         });
         let gap = self.periodic.period().or(until_next).unwrap_or(LONGEST);
@@ -575,7 +575,7 @@ impl Controlled<'_> {
         self.local.change(|local| {
             local.order = local.reconcile(&order, now, ScheduledTime::TOLERANCE).order;
         });
-        self.keep_listed(order.end() + gap.as_secs()).await;
+        self.keep_listed(end + gap.as_secs()).await;
 
         let paused_until = timeline.order().paused_until(now);
         let next = match timeline.next_run() {
@@ -605,7 +605,7 @@ impl Controlled<'_> {
             return;
         };
         let after = baseline.scheduled;
-        if self.snapshot.stored.order.end() <= after.until {
+        if self.snapshot.stored.order.end() <= Some(after.until) {
             return;
         }
 

@@ -28,7 +28,8 @@ use crate::events::{self, JobLabels};
 use crate::lock::pinned_work::pinned;
 use crate::primitives::stop::Stop;
 use crate::protocol::{
-    InvalidOption, Obstacle, Registration, Run, ScheduledTime, Status, Timeline, token_id,
+    InvalidOption, Obstacle, Registration, Run, ScheduledTime, Status, Timeline, Timestamp,
+    token_id,
 };
 use crate::redsync::Redsync;
 
@@ -186,8 +187,10 @@ struct Round {
     time: ScheduledTime,
     /// The status that the loop has last seen.
     seen: Option<Status>,
-    /// `Some` once the loop has tried the time or seen it succeed, with the number of the last retry before that.
-    handled_retry: Option<u64>,
+    /// True once the loop has tried the time, or seen it succeed.
+    is_closed: bool,
+    /// The last retry before that.
+    handled_retry: Option<Timestamp>,
     /// True until the first read, if the time had come before the loop started.
     is_start: bool,
 }
@@ -197,18 +200,20 @@ impl Round {
         Self {
             time,
             seen: None,
+            is_closed: false,
             handled_retry: None,
             is_start,
         }
     }
 
-    /// Makes the loop leave the time alone, until an operator orders a retry with a higher number than `retry`.
-    fn close(&mut self, retry: u64) {
-        self.handled_retry = self.handled_retry.max(Some(retry));
+    /// Makes the loop leave the time alone, until an operator orders a later retry than `retry`.
+    fn close(&mut self, retry: Option<Timestamp>) {
+        self.is_closed = true;
+        self.handled_retry = self.handled_retry.max(retry);
     }
 
-    fn is_closed_for(&self, retry: u64) -> bool {
-        self.handled_retry.is_some_and(|handled| retry <= handled)
+    fn is_closed_for(&self, retry: Option<Timestamp>) -> bool {
+        self.is_closed && retry <= self.handled_retry
     }
 }
 
@@ -328,7 +333,7 @@ impl RepeatLoop {
         let retry = if order.retries(time) {
             order.retried()
         } else {
-            NO_RETRY
+            None
         };
         let must_call = timeline.is_open(time) && !round.is_closed_for(retry);
         let has_run = match status {
@@ -415,7 +420,7 @@ impl RepeatLoop {
             events::scheduled_run_not_started(self.job.mutex.name(), time, &error);
 
             if error.kind() == ErrorKind::Taken || error.is_in_doubt() {
-                round.close(NO_RETRY);
+                round.close(None);
                 return Ok(None);
             }
             if self.job.wall_clock() + backoff >= Duration::from_secs(round.time.until) {
@@ -458,13 +463,13 @@ impl RepeatLoop {
             }
             // A record proves a success, unless it precedes the work.
             Err(SkipReason::Ran(_)) if !self.job.at_most_once => {
-                round.close(NO_RETRY);
+                round.close(None);
                 round.seen = Some(Status::Succeeded);
                 self.set_gauge(round.time.until);
             }
             Err(reason) => {
                 if let SkipReason::InDoubt = reason {
-                    round.close(NO_RETRY);
+                    round.close(None);
                 }
                 // Only for the gauge. If the time is due again already, the next read finds that.
                 let mut copy = *round;
@@ -568,9 +573,6 @@ async fn unless<T>(
 
 /// How long after a shutdown a stop still ends the loop without an error.
 const STOP_GRACE: Duration = Duration::from_millis(500);
-
-/// Lower than the number of any retry.
-const NO_RETRY: u64 = 0;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 

@@ -74,7 +74,7 @@ impl Job {
         job.local.run = Some(LocalRun {
             began: at(day, 2),
             called: at(day, 2),
-            retried: 0,
+            retried: None,
             id: 1,
         });
         job
@@ -236,7 +236,7 @@ fn only_an_order_that_follows_the_loss_dismisses_an_unknown_time() {
 fn a_registration_has_this_format_in_all_versions() {
     let unknown = LostRuns::Unknown {
         since: 60,
-        noticed: 90_000,
+        noticed: Timestamp::from_millis(90_000),
     };
     for (lost, words) in [
         (None, ""),

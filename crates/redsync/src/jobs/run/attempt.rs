@@ -138,9 +138,9 @@ impl Attempt {
         self.finding.has_read_order
     }
 
-    /// Returns the number of the last retry that preceded this attempt.
+    /// Returns the last retry that preceded this attempt.
     #[cfg(feature = "schedule")]
-    pub(crate) fn retried(&self) -> u64 {
+    pub(crate) fn retried(&self) -> Option<crate::protocol::Timestamp> {
         self.finding.decision.stored.retried()
     }
 }

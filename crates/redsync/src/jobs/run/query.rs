@@ -321,9 +321,8 @@ impl Call {
                 SkipReason::CalledOff { is_remembered }
             }
             _ => SkipReason::Paused {
-                until: Duration::from_millis(
-                    decision.local.order.pause.map_or_default(|it| it.value),
-                ),
+                until: (decision.local.order.pause)
+                    .map_or_default(|pause| pause.value.since_epoch()),
                 by: if is_remembered {
                     None
                 } else {

@@ -59,7 +59,7 @@ impl StoredOrder {
     }
 
     pub(crate) fn merged(all: impl IntoIterator<Item = Self>) -> Self {
-        let pause = |it: &Self| it.order.pause.map(|pause| pause.number);
+        let pause = |it: &Self| it.order.pause.map(|pause| pause.at);
         all.into_iter().fold(Self::default(), |one, other| Self {
             order: one.order.merge(other.order),
             time_left: one.time_left.max(other.time_left),
@@ -144,12 +144,12 @@ async fn replace_older(
     for _ in 0..5 {
         let (holders, clock) = read_leases(node, names).await?;
         let [one, other] = (holders.each_ref()).map(|it| StoredOrder::in_lease(it.as_ref()));
-        let numbers = [one.order.number, other.order.number];
-        place = usize::from(numbers[0] > numbers[1]);
+        let changed = [one.order.changed, other.order.changed];
+        place = usize::from(changed[0] > changed[1]);
 
         let mut merged = StoredOrder::merged([new.clone(), one, other]);
         // The lease must be the later one, even if another operator's clock was ahead.
-        merged.order.number = (merged.order.number).max(numbers[1 - place].saturating_add(1));
+        merged.order.changed = merged.order.changed.map(|at| at.after(changed[1 - place]));
 
         let paused_by = merged.paused_by.and_then(|it| OwnerLabel::new(it).ok());
         let since = u64::try_from(clock.as_millis()).unwrap_or(u64::MAX);
@@ -159,10 +159,7 @@ async fn replace_older(
         let claim = Claim::new(names[place].clone(), token, expiry).for_record();
 
         // A lease without an order belongs to someone else.
-        let older = match numbers[place] {
-            0 => None,
-            _ => holders[place].as_ref(),
-        };
+        let older = changed[place].and(holders[place].as_ref());
         if lease::replace(node, older, &claim, ALWAYS).await? {
             return Ok(());
         }
