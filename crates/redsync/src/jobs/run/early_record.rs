@@ -83,17 +83,11 @@ impl Attempt {
         let mut unstarted = Unstarted::default();
         let guard = &*unstarted.guard.insert(guard);
 
-        let now = engine.clock.now();
-        let mut for_replicas = call.end_for_replicas(self.began);
-        let for_nodes = for_replicas.max(now + call.expiry());
-        if let Some(max_hold) = guard.state.config.options().max_hold {
-            // That time is meant for the work.
-            for_replicas = for_replicas.min(now + max_hold / 10);
-        }
+        let deadlines = Deadlines::new(self, guard);
         let mut tries = Tries {
             attempt: self,
             guard,
-            for_replicas,
+            deadlines,
             probe,
             earlier: Some(earlier),
         };
@@ -115,7 +109,7 @@ impl Attempt {
             };
 
             let withdrawn = match &unstarted.record {
-                Some(record) => record.withdraw(for_nodes).await,
+                Some(record) => record.withdraw(deadlines.for_nodes).await,
                 None => Ok(()),
             };
             unstarted.record = None;
@@ -123,11 +117,7 @@ impl Attempt {
                 break error;
             }
 
-            let end = if lacks_replicas(&error) {
-                for_replicas
-            } else {
-                for_nodes
-            };
+            let end = deadlines.after(&error);
             // After a shutdown, the caller still needs to know why the record is missing.
             if !guard.is_valid() || engine.pause_before_retry(error.clone(), end).await.is_err() {
                 break error;
@@ -144,11 +134,44 @@ impl Attempt {
     }
 }
 
+/// Until when an attempt tries to write its record.
+#[derive(Clone, Copy)]
+struct Deadlines {
+    /// While the replicas lag.
+    for_replicas: Instant,
+    /// While the nodes themselves fail.
+    for_nodes: Instant,
+}
+
+impl Deadlines {
+    fn new(attempt: &Attempt, guard: &Guard) -> Self {
+        let (call, now) = (&attempt.call, attempt.call.engine().clock.now());
+        let end_of_wait = call.end_for_replicas(attempt.began);
+        Self {
+            for_replicas: match guard.state.config.options().max_hold {
+                // That time is meant for the work.
+                Some(max_hold) => end_of_wait.min(now + max_hold / 10),
+                None => end_of_wait,
+            },
+            for_nodes: end_of_wait.max(now + call.expiry()),
+        }
+    }
+
+    /// Returns the deadline for another try after `error`.
+    fn after(self, error: &Error) -> Instant {
+        if lacks_replicas(error) {
+            self.for_replicas
+        } else {
+            self.for_nodes
+        }
+    }
+}
+
 /// The tries of one attempt to write its record.
 struct Tries<'a> {
     attempt: &'a Attempt,
     guard: &'a Guard,
-    for_replicas: Instant,
+    deadlines: Deadlines,
     /// The probe from before the lock, until the first try.
     probe: Option<Probe>,
     /// The entries from before this attempt, until its start is stored.
@@ -167,10 +190,13 @@ impl Tries<'_> {
         let is_fresh = |probe: &Probe| engine.clock.now() < probe.ended + SHORTEST_PROBE;
         let probe = match self.probe.take().filter(is_fresh) {
             Some(probe) => Some(probe),
-            None => call.probe(&self.attempt.finding, self.for_replicas).await?,
+            None => {
+                call.probe(&self.attempt.finding, self.deadlines.for_replicas)
+                    .await?
+            }
         };
         let lag = probe.map_or_default(|probe| probe.took);
-        let spare = engine.time_until(Some(self.for_replicas));
+        let spare = engine.time_until(Some(self.deadlines.for_replicas));
         let spare = spare.clamp(call.least_for_replicas(), REPLICATION_TIME);
 
         let record = Arc::new(EarlyRecord::new(self.attempt, self.guard.lost())?);
