@@ -15,7 +15,7 @@ use std::time::Duration;
 use const_fnv1a_hash::fnv1a_hash_str_64;
 use redsync::inspect::next_times;
 use redsync::{JobFile, JobMemory};
-use redsync_proto::{LocalRecord, Order, ScheduledTime, Timestamp};
+use redsync_proto::{LocalRecord, Order, ScheduledTime};
 
 use crate::report::Report;
 use crate::show::time::now_in_millis;
@@ -88,7 +88,9 @@ impl JobFiles {
     /// Ends a call. After an edit of the schedule, the files may have to last longer. Warns if a write has failed,
     /// unless the user has no right to it, which `doctor` reports.
     pub(crate) fn finish(&self, report: &Report) {
-        self.store(self.load());
+        for (path, part) in self.parts(LocalRecord::from_bytes(self.load())) {
+            self.keep_error(self.prolong(path, part));
+        }
 
         use io::ErrorKind::{FileTooLarge, PermissionDenied, ReadOnlyFilesystem};
         if let Some(error) = self.error.get()
@@ -105,44 +107,52 @@ impl JobFiles {
         }
     }
 
-    /// Stores `part`, which was `loaded` before the change.
-    fn write(&self, path: &Path, part: LocalRecord, loaded: LocalRecord) -> io::Result<()> {
-        let (file, bytes) = (JobFile::new(path), part.to_bytes());
-        let stored = file.read();
-        if bytes == loaded.to_bytes() && stored.is_some_and(|(other, _)| other != bytes) {
-            return Ok(());
-        }
-        if bytes == [0; 48] {
-            return stored.map_or(Ok(()), |_| fs::remove_file(path));
-        }
-
-        // The last time that the part is about, and a recent reading of the nodes' clock.
-        let (last, now) = match part.run {
-            Some(run) => (run.began, run.called),
-            None => (
-                Duration::from_secs(part.order.end().unwrap_or_default()),
-                part.order
-                    .called_off_at()
-                    .map_or_default(Timestamp::since_epoch),
-            ),
+    /// Returns each file with the part of `record` that it stores.
+    fn parts(&self, record: LocalRecord) -> [(&Path, LocalRecord); 2] {
+        let run = LocalRecord {
+            order: Order::default(),
+            ..record
         };
-        let expiry = Duration::from_secs(self.expiry_after(last).as_secs());
-        match (stored, path.parent()) {
-            (Some((same, until)), _) if same == bytes && until >= expiry => return Ok(()),
-            (None, Some(directory)) => {
-                DirBuilder::new()
-                    .recursive(true)
-                    .mode(0o700)
-                    .create(directory)?;
-                // Either clock may be wrong.
-                remove_expired(directory, now.min(Duration::from_millis(now_in_millis())));
-            }
-            _ => {}
-        }
-        file.write(bytes, expiry)
+        let order = LocalRecord {
+            run: None,
+            ..record
+        };
+        [(&self.run, run), (&self.order, order)]
     }
 
-    /// Returns when no call can be for the time `last` any more.
+    /// Stores `part`, which has changed. An empty part has no file.
+    fn replace(&self, path: &Path, part: LocalRecord) -> io::Result<()> {
+        let file = JobFile::new(path);
+        match (PartTimes::of(part), file.read()) {
+            (None, None) => Ok(()),
+            (None, Some(_)) => fs::remove_file(path),
+            (Some(times), stored) => {
+                if let (None, Some(directory)) = (stored, path.parent()) {
+                    prepare(directory, times.seen)?;
+                }
+                file.write(part.to_bytes(), self.expiry_after(times.last))
+            }
+        }
+    }
+
+    /// Writes `part` again if its file is missing, or would expire too early.
+    fn prolong(&self, path: &Path, part: LocalRecord) -> io::Result<()> {
+        let needed = PartTimes::of(part).map(|times| self.expiry_after(times.last));
+        match JobFile::new(path).read() {
+            // Another call has changed it since.
+            Some((bytes, _)) if bytes != part.to_bytes() => Ok(()),
+            Some((_, expiry)) if Some(expiry) >= needed => Ok(()),
+            _ => self.replace(path, part),
+        }
+    }
+
+    fn keep_error(&self, result: io::Result<()>) {
+        if let Err(error) = result {
+            _ = self.error.set(error);
+        }
+    }
+
+    /// Returns the second from which no call can be for the time `last` any more.
     fn expiry_after(&self, last: Duration) -> Duration {
         let next = match &self.cadence {
             Cadence::Period(period) => Some(last + *period),
@@ -151,7 +161,8 @@ impl JobFiles {
                 .and_then(|it| Some(it.first()?.0)),
             Cadence::Unknown => None,
         };
-        next.unwrap_or(last + LONGEST_GAP) + ScheduledTime::TOLERANCE
+        let expiry = next.unwrap_or(last + LONGEST_GAP) + ScheduledTime::TOLERANCE;
+        Duration::from_secs(expiry.as_secs())
     }
 }
 
@@ -172,25 +183,51 @@ impl JobMemory for JobFiles {
     fn store(&self, bytes: [u8; 48]) {
         let record = LocalRecord::from_bytes(bytes);
         let loaded = *self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        let split = |LocalRecord { run, order }| {
-            [
-                LocalRecord {
-                    run,
-                    order: Order::default(),
-                },
-                LocalRecord { run: None, order },
-            ]
-        };
-        let parts = split(record).into_iter().zip(split(loaded));
-        for (path, (part, loaded)) in [&self.run, &self.order].into_iter().zip(parts) {
-            if let Err(error) = self.write(path, part, loaded) {
-                _ = self.error.set(error);
+        for ((path, part), (_, before)) in self.parts(record).into_iter().zip(self.parts(loaded)) {
+            if part != before {
+                self.keep_error(self.replace(path, part));
             }
         }
         if let Some(former) = &self.former {
             former.clear_what_has_ended(&record);
         }
     }
+}
+
+/// The times in a part of a local record, by the nodes' clock.
+#[derive(Clone, Copy)]
+struct PartTimes {
+    /// The last time that the part is about.
+    last: Duration,
+    /// A recent reading of that clock.
+    seen: Duration,
+}
+
+impl PartTimes {
+    /// Returns `None` if `part` is empty.
+    fn of(part: LocalRecord) -> Option<Self> {
+        Some(match part.run {
+            Some(run) => Self {
+                last: run.began,
+                seen: run.called,
+            },
+            None => Self {
+                last: Duration::from_secs(part.order.end()?),
+                seen: part.order.called_off_at()?.since_epoch(),
+            },
+        })
+    }
+}
+
+/// Makes room for a new file in `directory`, when the nodes' clock has shown `now`.
+fn prepare(directory: &Path, now: Duration) -> io::Result<()> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)?;
+    // Either clock may be wrong.
+    remove_expired(directory, now.min(Duration::from_millis(now_in_millis())));
+    Ok(())
 }
 
 /// Removes the files in `directory` that had expired by `now`, and those that are damaged and no longer being written.
