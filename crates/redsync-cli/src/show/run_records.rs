@@ -8,7 +8,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use redsync::inspect::{Holder, Inspection, ListedLock, Search, TimeLeft};
 use redsync_proto::words::in_words;
-use redsync_proto::{EntryKind, InvalidOption, LockName, Order, Period, ScheduledTime, token_id};
+use redsync_proto::{
+    EntryKind, InvalidOption, LockName, Order, PastRun, Period, ScheduledTime, token_id,
+};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -196,7 +198,7 @@ impl<'a> RunRecord<'a> {
     fn next_run(&self) -> String {
         let wait = self.period.and_then(|period| {
             let began = period.began(time_left(self.holder))?;
-            Some(period.wait(began, true))
+            Some(PastRun::uncalled(period, began).due_in())
         });
         match wait {
             None => String::new(),

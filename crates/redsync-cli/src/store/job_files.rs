@@ -15,7 +15,7 @@ use std::time::Duration;
 use const_fnv1a_hash::fnv1a_hash_str_64;
 use redsync::inspect::next_times;
 use redsync::{JobFile, JobMemory};
-use redsync_proto::{LocalRecord, Order, ScheduledTime};
+use redsync_proto::{LocalRecord, Order, Period, ScheduledTime};
 
 use crate::report::Report;
 use crate::show::time::now_in_millis;
@@ -269,5 +269,5 @@ const DIRECTORIES: u64 = 64;
 /// How many files one call reads, from a place that differs each time. More would delay it.
 const FILES_PER_CLEANUP: usize = 32;
 
-/// What stands for the interval of an unknown schedule. It is also the longest period.
-const LONGEST_GAP: Duration = Duration::from_hours(1000 * 24);
+/// What stands for the interval of an unknown schedule.
+const LONGEST_GAP: Duration = Period::LONGEST.length();

@@ -12,8 +12,10 @@
 //!
 //! * `stored_runs` finds the last success, the last failure and the current schedule among the entries.
 //! * `timeline` gives each scheduled time its status. Calls, the job list, orders and the loop all ask it.
+//! * `cycle` does the same for a job with a period.
 //! * `query` counts the nodes' votes for one call, because a node that has restarted may have lost a record.
 
+pub(crate) mod cycle;
 pub(crate) mod entry;
 pub(crate) mod local_record;
 pub(crate) mod order;

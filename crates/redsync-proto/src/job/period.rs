@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 use core::fmt::Display;
 use core::time::Duration;
 
-use crate::{InvalidOption, LocalRun, LockName, Quorum, Uptime};
+use crate::{InvalidOption, LockName, PastRun, Quorum, ScheduledTime, Uptime};
 
 /// How often a job runs: whole seconds, from 1 s to 1,000 days.
 ///
@@ -34,6 +34,11 @@ impl Period {
     /// What follows a job's name in the names of its records.
     #[doc(hidden)]
     pub const INFIX: &'static str = ":done:";
+
+    /// The longest period, 1,000 days.
+    pub const LONGEST: Self = Self {
+        seconds: Self::MAX_SECONDS,
+    };
 
     const MAX_SECONDS: u64 = 1_000 * 24 * 3_600;
 
@@ -82,12 +87,9 @@ impl Period {
         (self.length() - early).saturating_sub(ago)
     }
 
-    /// Returns true if a `run` that only the machine remembers keeps the job from being due at `arrival`.
-    pub(crate) fn is_done_by(self, run: LocalRun, arrival: Duration) -> bool {
-        let is_called = run.called.saturating_sub(run.began) >= self.third()
-            && arrival.saturating_sub(run.called) < self.silence();
-        let wait = self.wait(arrival.saturating_sub(run.began), is_called);
-        !wait.is_zero()
+    /// Returns how far a remembered run may be ahead of the nodes' clock, and still count.
+    pub(crate) fn lead(self) -> Duration {
+        self.third().min(ScheduledTime::TOLERANCE)
     }
 
     /// Returns the tolerance for a scheduler's jitter: 1 % of the period, and at most 30 s. The job
@@ -134,7 +136,14 @@ impl Period {
             Uptime::Contested(_) | Uptime::Unknown => Duration::ZERO,
         };
 
-        let wait = |ago: Duration| self.wait(ago.saturating_sub(waited), known.is_called);
+        let wait = |ago| {
+            let run = PastRun {
+                period: self,
+                ago,
+                is_called: known.is_called,
+            };
+            run.wait(waited)
+        };
         let certain = known
             .ago
             .filter(|ago| *ago <= remembered || !at_most_once || !wait(*ago).is_zero());

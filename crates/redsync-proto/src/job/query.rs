@@ -1,9 +1,10 @@
 //! Decides from the nodes' readings whether one call runs the job (protocol §12).
 //!
-//! First it looks for an [`Obstacle`]: for a scheduled time in the job's [`Timeline`], and for a period by the same
-//! rules. If there is none, each node votes on whether it has been up for long enough to know every run that would
+//! First it looks for an [`Obstacle`]: for a scheduled time in the job's [`Timeline`], and for a period in its
+//! [`Cycle`]. If there is none, each node votes on whether it has been up for long enough to know every run that would
 //! count, and has dropped no record since. The job is due if a majority has.
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -11,7 +12,7 @@ use core::time::Duration;
 use crate::{
     Calendar, Entry, Holder, JobVote, KnownRun, LocalRecord, LockName, Obstacle, StoredRuns,
 };
-use crate::{Order, Period, Quorum, ScheduledTime, Timeline, Uptime, token_id};
+use crate::{Cycle, Order, PastRun, Period, Quorum, ScheduledTime, Timeline, Uptime, token_id};
 
 /// What a call asks the nodes.
 #[derive(Clone, Debug)]
@@ -114,8 +115,17 @@ pub struct Decision {
     pub stored: Order,
     /// What the machine should remember.
     pub local: LocalRecord,
-    /// For a scheduled time, all that the call knows.
-    pub timeline: Option<Timeline>,
+    /// All that the call knows.
+    pub standing: Standing,
+}
+
+/// What a call knows about the run that it is for.
+#[derive(Clone, Debug)]
+pub enum Standing {
+    /// The call's scheduled time, among the others.
+    Scheduled(ScheduledTime, Box<Timeline>),
+    /// The status of a job with a period.
+    Periodic(Box<Cycle>),
 }
 
 impl JobQuery {
@@ -126,31 +136,50 @@ impl JobQuery {
         let clock = median(readings.iter().map(|reading| reading.clock));
         let orders = readings.iter().map(|reading| reading.order);
         let stored = orders.fold(Order::default(), Order::merge);
-        let votes = readings.iter().map(|it| self.vote(it, &stored)).collect();
+        let mut votes: Vec<_> = readings.iter().map(|it| self.vote(it, &stored)).collect();
 
-        let mut decision = Decision {
-            obstacle: None,
-            is_final: false,
+        let (standing, mut obstacle, record, local) = match self.run {
+            Run::Scheduled(time) => {
+                let timeline = self.timeline(time, readings, stored, local, clock);
+                Self::raise_doubts(time, &timeline, readings, &mut votes);
+                let (obstacle, local) = (timeline.obstacle(time), timeline.local_record(time));
+                let record = timeline.runs().record().map(Entry::id);
+                (
+                    Standing::Scheduled(time, Box::new(timeline)),
+                    obstacle,
+                    record,
+                    local,
+                )
+            }
+            Run::Periodic(period) => {
+                let cycle = self.cycle(period, readings, stored, local, clock);
+                let standing = Standing::Periodic(Box::new(cycle));
+                (
+                    standing,
+                    cycle.obstacle(),
+                    cycle.record(),
+                    cycle.local_record(),
+                )
+            }
+        };
+
+        let has_majority = readings.len() >= self.quorum.majority();
+        if !has_majority && obstacle != Some(Obstacle::Record) {
+            obstacle = None;
+        }
+        let cast: Vec<_> = votes.iter().flatten().copied().collect();
+        let is_due = JobVote::decide(&cast, self.quorum) == Some(JobVote::Due);
+        let mut records = readings.iter().flat_map(|reading| &reading.records);
+        Decision {
+            obstacle,
+            is_final: has_majority && (obstacle.is_some() || is_due),
             votes,
-            record: None,
+            record: records.find(|it| Some(it.id()) == record).cloned(),
             clock,
             stored,
             local,
-            timeline: None,
-        };
-        match self.run {
-            Run::Scheduled(time) => self.check_time(time, readings, &mut decision),
-            Run::Periodic(period) => self.check_period(period, readings, &mut decision),
+            standing,
         }
-
-        let cast: Vec<_> = decision.votes.iter().flatten().copied().collect();
-        if readings.len() >= self.quorum.majority() {
-            let is_due = JobVote::decide(&cast, self.quorum) == Some(JobVote::Due);
-            decision.is_final = decision.obstacle.is_some() || is_due;
-        } else if decision.obstacle != Some(Obstacle::Record) {
-            decision.obstacle = None;
-        }
-        decision
     }
 
     /// Returns true if the node of `reading` must be asked for its [`Losses`], because it may have dropped the record
@@ -190,79 +219,91 @@ impl JobQuery {
                 return time.vote(clock, uptime_for(time.time), self.at_most_once);
             }
         };
-        let (ago, needs_whole_period) = match reading.last_record(order).map(|it| it.run) {
-            Some(RecordedRun::Periodic {
-                ago,
-                needs_whole_period,
-            }) => (Some(ago), needs_whole_period),
-            _ => (None, false),
-        };
+        let last = self.last_run(period, reading, order).map(|(_, run)| run);
         let known = KnownRun {
-            ago,
-            is_called: needs_whole_period || self.was_called.unwrap_or(reading.is_called),
+            ago: last.map(|run| run.ago),
+            is_called: last.map_or(self.is_called(reading), |run| run.is_called),
             uptime: uptime_for(0),
             present: period.since_its_start(u64::try_from(clock.as_micros()).unwrap_or(u64::MAX)),
         };
         Some(period.vote(known, self.waited, self.at_most_once))
     }
 
-    /// Fills in the obstacle, the last record, the local record and the timeline for a scheduled `time`, and corrects
-    /// the votes.
-    fn check_time(&self, time: ScheduledTime, readings: &[Reading], decision: &mut Decision) {
-        let records = || readings.iter().flat_map(|reading| &reading.records);
+    fn timeline(
+        &self,
+        time: ScheduledTime,
+        readings: &[Reading],
+        stored: Order,
+        local: LocalRecord,
+        clock: Duration,
+    ) -> Timeline {
+        let records = readings.iter().flat_map(|reading| &reading.records);
         let runs = StoredRuns {
-            now: decision.clock.max(Duration::from_secs(time.time)),
-            records: (records().filter_map(|it| Entry::parse(it.holder.clone()))).collect(),
+            now: clock.max(Duration::from_secs(time.time)),
+            records: (records.filter_map(|it| Entry::parse(it.holder.clone()))).collect(),
             ..StoredRuns::default()
         };
-        let (stored, calendar) = (decision.stored, self.calendar.clone());
-        let timeline = Timeline::new(runs, stored, decision.local, decision.clock, calendar);
-
-        let last = timeline.runs().record().map(Entry::id);
-        decision.record = records().find(|it| Some(it.id()) == last).cloned();
-        decision.obstacle = timeline.obstacle(time);
-        decision.local = timeline.local_record(time);
-
-        // SAFETY RULE (protocol §12): a node that may have dropped the record is in doubt, like one that has restarted.
-        // A retry says that an operator has looked.
-        if !timeline.order().retries(time) {
-            for (vote, reading) in decision.votes.iter_mut().zip(readings) {
-                if vote.is_some() && reading.may_have_dropped_record(time) {
-                    *vote = Some(JobVote::Unknown {
-                        wait: Duration::MAX,
-                    });
-                }
-            }
-        }
-        decision.timeline = Some(timeline);
+        Timeline::new(runs, stored, local, clock, self.calendar.clone())
     }
 
-    /// Fills in the obstacle, the last record and the local record for a `period`.
-    fn check_period(&self, period: Period, readings: &[Reading], decision: &mut Decision) {
-        let (stored, clock) = (decision.stored, decision.clock);
-        let lead = period.third().min(ScheduledTime::TOLERANCE);
-        decision.local = decision.local.reconcile(&stored, clock, lead);
+    /// Corrects the `votes` of the `readings` on `time`.
+    ///
+    /// SAFETY RULE (protocol §12): a node that may have dropped the record is in doubt, like one that has restarted.
+    /// A retry says that an operator has looked.
+    fn raise_doubts(
+        time: ScheduledTime,
+        timeline: &Timeline,
+        readings: &[Reading],
+        votes: &mut [Option<JobVote>],
+    ) {
+        if timeline.order().retries(time) {
+            return;
+        }
+        for (vote, reading) in votes.iter_mut().zip(readings) {
+            if vote.is_some() && reading.may_have_dropped_record(time) {
+                *vote = Some(JobVote::Unknown {
+                    wait: Duration::MAX,
+                });
+            }
+        }
+    }
 
-        let records: Vec<_> = readings.iter().map(|it| it.last_record(&stored)).collect();
-        let ran = decision
-            .votes
-            .iter()
-            .position(|it| *it == Some(JobVote::Ran));
-        decision.record = ran.and_then(|index| records[index]).cloned();
+    fn cycle(
+        &self,
+        period: Period,
+        readings: &[Reading],
+        stored: Order,
+        local: LocalRecord,
+        clock: Duration,
+    ) -> Cycle {
+        let last_run = |reading| self.last_run(period, reading, &stored);
+        let records: Vec<_> = readings.iter().filter_map(last_run).collect();
+        Cycle::new(Some(period), &records, stored, local, clock, self.waited)
+    }
 
-        let is_remembered = decision.local.run.is_some_and(|run| {
-            let is_lost = !records.iter().flatten().any(|record| record.id() == run.id);
-            is_lost && period.is_done_by(run, clock.saturating_sub(self.waited))
-        });
-        decision.obstacle = if decision.record.is_some() {
-            Some(Obstacle::Record)
-        } else if decision.local.order.paused_until(clock).is_none() {
-            is_remembered.then_some(Obstacle::LocalRun)
-        } else if stored.paused_until(clock).is_some() {
-            Some(Obstacle::Order)
-        } else {
-            Some(Obstacle::LocalOrder)
+    /// Returns the last run that one node has of a job with a `period`, and the id of its record.
+    fn last_run(&self, period: Period, reading: &Reading, order: &Order) -> Option<(u32, PastRun)> {
+        let record = reading.last_record(order)?;
+        let RecordedRun::Periodic {
+            ago,
+            needs_whole_period,
+        } = record.run
+        else {
+            return None;
         };
+        let is_called = needs_whole_period || self.is_called(reading);
+        Some((
+            record.id(),
+            PastRun {
+                period,
+                ago,
+                is_called,
+            },
+        ))
+    }
+
+    fn is_called(&self, reading: &Reading) -> bool {
+        self.was_called.unwrap_or(reading.is_called)
     }
 }
 

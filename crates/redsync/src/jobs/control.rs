@@ -1,7 +1,8 @@
 //! Lets operators retry, skip, pause and resume a job (protocol §12).
 //!
 //! Each action reads the job, changes its order, and writes that back. The job's [`Timeline`] says which time the
-//! action is about, and afterwards what runs next. A job with a period has no timeline, and is found by a scan.
+//! action is about, and afterwards what runs next. A job with a period is found by a scan, and has a
+//! [`Cycle`](crate::protocol::Cycle) instead.
 
 use std::fmt;
 use std::sync::Arc;
@@ -566,7 +567,12 @@ impl Controlled<'_> {
             let after_order = next.saturating_sub(end.max(now.as_secs()));
             Duration::from_secs(after_order).max(current.gap() * 2)
         });
-        let gap = self.periodic.period().or(until_next).unwrap_or(LONGEST);
+        let gap = self
+            .periodic
+            .period()
+            .map(Period::length)
+            .or(until_next)
+            .unwrap_or(LONGEST);
         (self
             .store
             .write_order(self.snapshot.stored.clone(), now, gap))
@@ -581,8 +587,7 @@ impl Controlled<'_> {
         let next = match timeline.next_run() {
             Some(next) => Some(Duration::from_secs(next)),
             None if self.is_known() => {
-                let due = now + self.periodic.due_in(&order);
-                Some(due.max(paused_until.unwrap_or_default()))
+                Some(self.periodic.cycle(order, self.remembered, now).next_run())
             }
             None => None,
         };
@@ -621,8 +626,8 @@ impl Controlled<'_> {
     }
 }
 
-/// The longest pause, which is also the longest period.
-const LONGEST: Duration = Duration::from_hours(1000 * 24);
+/// The longest pause.
+const LONGEST: Duration = Period::LONGEST.length();
 
 /// A server's uptime is in whole seconds, the client takes one more off, and the order takes a moment.
 const UPTIME_ROUNDING: Duration = Duration::from_secs(3);

@@ -1,6 +1,7 @@
 //! Tests the rule for jobs, over two months of calls.
 
 use super::*;
+use crate::LocalRun;
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
@@ -330,10 +331,11 @@ fn by_its_local_record_only_a_job_that_is_called_often_waits_for_its_whole_perio
         let run = LocalRun {
             began: Duration::ZERO,
             called: Duration::from_hours(last_call),
-            retried: 0,
+            retried: None,
             id: 1,
         };
-        period.is_done_by(run, Duration::from_hours(23))
+        PastRun::remembered(period, run, Duration::from_hours(23), Duration::ZERO)
+            .blocks(Duration::ZERO)
     });
     assert_eq!(is_done, [false, false, true]);
 }

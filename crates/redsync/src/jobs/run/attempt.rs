@@ -15,7 +15,7 @@ use crate::jobs::store::entries::AttemptLog;
 use crate::jobs::store::records::NewRecord;
 use crate::lock::guard::Guard;
 use crate::node::{Claim, Node, drawn_token};
-use crate::protocol::{Instant, Payload, Run};
+use crate::protocol::{Instant, Payload, Run, Standing};
 
 /// An attempt to run a job, whose caller holds the lock.
 #[derive(Clone, Debug)]
@@ -68,9 +68,7 @@ impl Attempt {
         earlier: &mut EarlierAttempts,
         guard: &Guard,
     ) -> Option<Duration> {
-        let (Run::Scheduled(time), Some(timeline)) =
-            (self.call.run, &self.finding.decision.timeline)
-        else {
+        let Standing::Scheduled(time, ref timeline) = self.finding.decision.standing else {
             return None;
         };
         // Usually the records show that nothing was missed. If they do not, a failed attempt may have left none.

@@ -16,6 +16,7 @@ use crate::jobs::store::{NodeAnswer, scheduled};
 use crate::node::Uptime;
 use crate::protocol::{
     Decision, Instant, JobQuery, JobVote, LocalRun, Obstacle, Reading, RecordedRun, Run, RunRecord,
+    Standing,
 };
 
 /// The result of a query.
@@ -303,21 +304,19 @@ impl Call {
         if let (Obstacle::Record, Some(record)) = (obstacle, &decision.record) {
             return SkipReason::Ran(self.last_run(record, decision));
         }
-        if let (Obstacle::LocalRun, Some(run)) = (obstacle, decision.local.run) {
+        if obstacle == Obstacle::LocalRun {
             return SkipReason::Remembered {
                 has_read_orders: !order.is_denied,
-                due_in: match self.run {
-                    Run::Scheduled(time) => self.time_until(time.until),
-                    Run::Periodic(period) => {
-                        period.wait(decision.clock.saturating_sub(run.began), true)
-                    }
+                due_in: match &decision.standing {
+                    Standing::Scheduled(time, _) => self.time_until(time.until),
+                    Standing::Periodic(cycle) => cycle.due_in(),
                 },
             };
         }
 
         let is_remembered = obstacle == Obstacle::LocalOrder;
-        match (self.run, &decision.timeline) {
-            (Run::Scheduled(time), Some(timeline)) if !timeline.order().pauses(time) => {
+        match &decision.standing {
+            Standing::Scheduled(time, timeline) if !timeline.order().pauses(*time) => {
                 SkipReason::CalledOff { is_remembered }
             }
             _ => SkipReason::Paused {
@@ -340,8 +339,8 @@ impl Call {
             has_other_schedule: false,
             is_next_called_off: false,
         };
-        match (record.run, self.run, &decision.timeline) {
-            (RecordedRun::Scheduled(last), Run::Scheduled(call), Some(timeline)) => {
+        match (record.run, &decision.standing) {
+            (RecordedRun::Scheduled(last), &Standing::Scheduled(call, ref timeline)) => {
                 if last.schedule == call.schedule {
                     last_run.due_in = self.time_until(last.until.max(call.until));
                 } else {
@@ -351,10 +350,9 @@ impl Call {
                 }
                 last_run.is_next_called_off = timeline.first_to_run_after(call) > call.until;
             }
-            (RecordedRun::Periodic { ago, .. }, Run::Periodic(period), _) => {
-                last_run.due_in = period.wait(ago, true);
-                let due = decision.clock + last_run.due_in;
-                last_run.is_next_called_off = decision.local.order.paused_until(due).is_some();
+            (_, Standing::Periodic(cycle)) => {
+                last_run.due_in = cycle.due_in();
+                last_run.is_next_called_off = cycle.is_next_called_off();
             }
             _ => {}
         }

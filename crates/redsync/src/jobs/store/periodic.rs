@@ -14,7 +14,8 @@ use crate::engine::broadcast::NodeResult;
 use crate::error::Error;
 use crate::node::{Claim, Holder, Node, NodeFault, Uptime};
 use crate::protocol::{
-    Expiry, LockName, Losses, Order, Period, QuarantineRule, Reading, RecordedRun, RunRecord, Token,
+    Cycle, Expiry, LocalRecord, LockName, Losses, Order, PastRun, Period, QuarantineRule, Reading,
+    RecordedRun, RunRecord, Token, token_id,
 };
 use crate::sync::join_all;
 
@@ -50,7 +51,8 @@ impl PeriodicQuery {
         let (mut reading, order) = (reading?, order?);
         reading.order = order.order;
         let last_run = last_run(&reading, &order.order).map(|(_, ago)| ago);
-        let may_be_due = last_run.is_none_or(|ago| self.was_due_after(ago));
+        let may_be_due =
+            last_run.is_none_or(|ago| !PastRun::uncalled(self.period, ago).blocks(self.waited));
 
         // SAFETY RULE (protocol §12): read the uptime after the records. A restart in between then shows in the
         // uptime.
@@ -78,12 +80,6 @@ impl PeriodicQuery {
             order,
             advisory_uptime,
         })
-    }
-
-    /// Returns true if a job that is called rarely was due at the caller's arrival, given a run that began `ago`.
-    fn was_due_after(self, ago: Duration) -> bool {
-        let wait = self.period.wait(ago.saturating_sub(self.waited), false);
-        wait.is_zero()
     }
 
     /// Returns for how long `node` has kept every record that matters to this caller. `clock` is the node's.
@@ -150,8 +146,7 @@ pub(super) async fn write(
 ) -> Result<LockName, NodeFault> {
     let reading = read(node, &record.job, period).await?;
     if let Some((last, ago)) = last_run(&reading, &record.order) {
-        let was_due = period.wait(ago.saturating_sub(record.ago), false).is_zero();
-        if record.precedes_work && !was_due {
+        if record.precedes_work && PastRun::uncalled(period, ago).blocks(record.ago) {
             return Err(recorded_by_another());
         }
         if ago < record.ago {
@@ -238,26 +233,23 @@ impl ListedRuns {
     }
 
     /// Returns the longest period that the job has a record for.
-    pub(crate) fn period(&self) -> Option<Duration> {
-        self.records.iter().map(|(period, _)| period.length()).max()
+    pub(crate) fn period(&self) -> Option<Period> {
+        let periods = self.records.iter().map(|(period, _)| *period);
+        periods.max_by_key(|period| period.length())
     }
 
-    /// Returns how long until the job is due at the latest, and zero if it is due now.
-    pub(crate) fn due_in(&self, order: &Order) -> Duration {
-        let wait = |is_called| {
-            let waits = self.records.iter().filter_map(|(period, holder)| {
-                let is_void = order.voids(crate::protocol::token_id(holder.token()));
-                let ago = period.began(time_left(holder))?;
-                (!is_void).then(|| period.wait(ago, is_called))
-            });
-            waits.max().unwrap_or_default()
+    /// Returns the job's status when the nodes' `clock` shows this time.
+    pub(crate) fn cycle(&self, stored: Order, local: LocalRecord, clock: Duration) -> Cycle {
+        let run = |(period, holder): &(Period, Holder)| {
+            let run = PastRun {
+                period: *period,
+                ago: period.began(time_left(holder))?,
+                is_called: self.is_called,
+            };
+            Some((token_id(holder.token()), run))
         };
-        if wait(self.is_called).is_zero() {
-            Duration::ZERO
-        } else {
-            // If it is called meanwhile, it must wait for its whole period.
-            wait(true)
-        }
+        let records: Vec<_> = self.records.iter().filter_map(run).collect();
+        Cycle::new(None, &records, stored, local, clock, Duration::ZERO)
     }
 }
 
