@@ -102,7 +102,7 @@ impl StoredRuns {
 
     /// Returns true if the job has never made an attempt, and no registered time has passed. Any registration
     /// counts, because two machines may spell one schedule differently.
-    pub fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         let is_to_come = |entry: &Entry| self.now < Duration::from_secs(entry.scheduled.until);
         self.last_attempt().is_none() && self.registration.as_ref().is_none_or(is_to_come)
     }

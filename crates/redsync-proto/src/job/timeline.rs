@@ -448,6 +448,22 @@ impl Timeline {
         record.covers(time) && self.status(time) == Status::Succeeded
     }
 
+    /// Returns true if the job seems to run at most once: its last start says so, or a machine has left its run unknown.
+    pub fn seems_at_most_once(&self) -> bool {
+        let start = self.runs.start.as_ref();
+        start.is_some_and(Entry::is_at_most_once) || self.summary().is_some_and(|it| it.is_unknown)
+    }
+
+    /// Returns true if a machine has missed the end of the pause in its `local` record: the nodes have no pause, and the
+    /// job has run in the middle of that one.
+    pub fn outdates(&self, local: &LocalRecord) -> bool {
+        let (Some(pause), Some(last)) = (local.order.pause, self.runs.last_attempt()) else {
+            return false;
+        };
+        let time = Timestamp::from_second(last.scheduled.time);
+        self.stored.pause.is_none() && (pause.at..pause.value).contains(&time)
+    }
+
     /// Returns the first time after `last` that is not called off.
     pub fn first_to_run_after(&self, last: ScheduledTime) -> u64 {
         let order = self.order.for_schedule(last.schedule);
@@ -508,6 +524,23 @@ impl Timeline {
     pub fn missed_before(&self, time: ScheduledTime) -> Option<ScheduledTime> {
         let previous = self.previous(time)?;
         (self.status(previous) == Status::Missed).then_some(previous)
+    }
+
+    /// Returns true if the job is too new to catch up `time`: it has never started, and was not expected to.
+    pub fn is_new_at(&self, time: ScheduledTime) -> bool {
+        self.runs.is_new() && !self.is_open(time)
+    }
+
+    /// Returns true if a loop must register the schedule of `time`. One that `is_starting` lists a new schedule at once.
+    /// Later, it must not fight a newer deployment, and only lists a job that the nodes have lost.
+    pub fn lacks_schedule(&self, time: ScheduledTime, is_starting: bool) -> bool {
+        let runs = &self.runs;
+        if !is_starting {
+            return runs.registration.is_none() && runs.last_attempt().is_none();
+        }
+        let listed = runs.baseline().map(|baseline| baseline.scheduled.schedule);
+        let is_listed = listed == Some(time.schedule) && runs.schedule().is_some();
+        !is_listed && !self.is_open(time)
     }
 
     /// Returns the registration that tells the nodes what only this machine knows about `time`, because they have

@@ -19,7 +19,7 @@ use crate::error::{Error, NodeError, Operation, OrderRefusal};
 use crate::node::{Holder, Search, Uptime};
 use crate::protocol::{
     Action, Entry, EntryKind, InvalidOption, LocalRecord, LockName, Pattern, Period, Registration,
-    ScheduledTime, StoredRuns, Timeline, Timestamp,
+    ScheduledTime, StoredRuns, Timeline,
 };
 use crate::redsync::Redsync;
 
@@ -398,19 +398,10 @@ impl<'a> Controlled<'a> {
     /// Lets the answer allow for what only this machine remembers. That is never written to the nodes, because the
     /// machine may have missed a resumption.
     fn add_local_record(&mut self, local: LocalStore) {
-        let runs = &self.snapshot.runs;
-        // On loopback, the local record counts only for a job that runs at most once. Only such a job becomes
-        // unknown there, so that state identifies one.
-        let is_at_most_once = runs.start.as_ref().is_some_and(Entry::is_at_most_once)
-            || self.timeline().summary().is_some_and(|it| it.is_unknown);
-        let remembered = local.load();
-        // A later run in the middle of the pause shows that this machine has missed its end.
-        let is_outdated =
-            (remembered.order.pause.zip(runs.last_attempt())).is_some_and(|(pause, last)| {
-                (pause.at..pause.value).contains(&Timestamp::from_second(last.scheduled.time))
-                    && self.snapshot.stored.order.pause.is_none()
-            });
-        if local_record::counts(&self.store.engine, is_at_most_once) && !is_outdated {
+        let (timeline, remembered) = (self.timeline(), local.load());
+        if local_record::counts(&self.store.engine, timeline.seems_at_most_once())
+            && !timeline.outdates(&remembered)
+        {
             self.remembered = remembered;
         }
         self.local = local;

@@ -358,25 +358,14 @@ impl RepeatLoop {
         snapshot: &mut Snapshot,
     ) -> Timeline {
         let (time, timeline) = (round.time, call.timeline(snapshot));
-        let runs = timeline.runs();
-        // A loop that starts with a new schedule lists it at once. Later, it must not fight a newer deployment.
-        let is_listed = if round.is_start {
-            let has_schedule = runs
-                .baseline()
-                .is_some_and(|it| it.scheduled.schedule == time.schedule);
-            has_schedule && runs.schedule().is_some() || timeline.is_open(time)
-        } else {
-            runs.registration.is_some() || runs.last_attempt().is_some()
-        };
-
         let due = self.due.unwrap_or(time.time);
         let registration = match timeline.lost_runs(time, self.job.at_most_once, round.seen, due) {
             Some(registration) => registration,
-            None if is_listed => return timeline,
-            None => Registration {
+            None if timeline.lacks_schedule(time, round.is_start) => Registration {
                 after: time,
                 lost: None,
             },
+            None => return timeline,
         };
         call.register(registration, snapshot).await;
         call.timeline(snapshot)

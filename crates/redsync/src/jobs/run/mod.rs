@@ -541,18 +541,18 @@ impl JobCall {
 impl Call {
     /// Returns the reason to skip a call on another day than the job's own, if `snapshot` shows that the job is new.
     fn waits_for_its_day(&self, snapshot: &Snapshot) -> Result<Option<SkipReason>, Error> {
-        match (self.run, &snapshot.entries_error) {
-            (Run::Scheduled(time), _)
-                if !snapshot.runs.is_new() || self.timeline(snapshot).is_open(time) =>
-            {
-                Ok(None)
-            }
-            (_, Some(error)) => Err(error.clone()),
-            (Run::Scheduled(time), None) => Ok(Some(SkipReason::NotItsDay {
-                due_in: self.time_until(time.until),
-            })),
-            (Run::Periodic(_), None) => Ok(None),
+        let Run::Scheduled(time) = self.run else {
+            return Ok(None);
+        };
+        if !self.timeline(snapshot).is_new_at(time) {
+            return Ok(None);
         }
+        // Without its entries, any job looks new.
+        if let Some(error) = &snapshot.entries_error {
+            return Err(error.clone());
+        }
+        let due_in = self.time_until(time.until);
+        Ok(Some(SkipReason::NotItsDay { due_in }))
     }
 
     /// As [`Once::skip_reason`].
