@@ -304,7 +304,7 @@ fn a_payment_whose_program_is_just_being_written_stays_due() {
 
     drop(writing.unwrap());
     pay().stderr_is("");
-    pay().stderr_has("ran on");
+    pay().stderr_has("started on");
 }
 
 #[test]

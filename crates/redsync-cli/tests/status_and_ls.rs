@@ -275,7 +275,7 @@ fn ls_shows_the_run_records_of_jobs_only_on_request() {
     for request in ["report:done:*", "--all", "-v"] {
         let records = machine.redsync(["ls", request]);
         records.stdout_starts_with("report:done:3600:");
-        records.stdout_has("  ran on web-1 ");
+        records.stdout_has("  recorded on web-1 ");
     }
     assert!(
         machine

@@ -49,7 +49,7 @@ impl ScheduledRun {
     }
 
     /// Returns a line for `status`, which begins with a line break. `next` is the job's next time.
-    pub(crate) fn to_text(&self, next: u64) -> String {
+    pub(crate) fn to_text(&self, next: u64, has_succeeded: bool) -> String {
         let [time, next] = [self.scheduled.time, next].map(|time| time.saturating_mul(1_000));
         let when = match next.checked_sub(now_in_millis()) {
             Some(left) => format!(
@@ -61,8 +61,9 @@ impl ScheduledRun {
         };
 
         format!(
-            "\n  the job's last run was due at {}, and ran on {}; its next time {when}",
+            "\n  the job's last run was due at {}, and {} on {}; its next time {when}",
             utc(time),
+            verb(has_succeeded),
             holder::who(&self.holder)
         )
     }
@@ -70,6 +71,11 @@ impl ScheduledRun {
     pub(crate) fn to_json(&self) -> Value {
         json!({ "scheduled": self.scheduled.time, "next": self.scheduled.until, "owner": self.holder.owner() })
     }
+}
+
+/// The record of an at-most-once job precedes its work, so it shows only that a run has started.
+const fn verb(has_ended: bool) -> &'static str {
+    if has_ended { "ran" } else { "started" }
 }
 
 async fn order_of(client: &Client, job: &str) -> Order {
@@ -123,10 +129,12 @@ pub(crate) async fn last_runs(client: &Client, name: &str) -> String {
         .filter_map(RunRecord::parse)
         .filter(|record| record.marks_run && record.job == name)
         .collect();
-    if !records.is_empty() {
-        let order = order_of(client, name).await;
-        records.retain(|record| !order.voids(token_id(record.holder.token())));
+    if records.is_empty() {
+        return String::new();
     }
+    let (order, lock) = tokio::join!(order_of(client, name), client.redsync.inspect(name));
+    let has_ended = lock.is_ok_and(|lock| lock.holder().is_none());
+    records.retain(|record| !order.voids(token_id(record.holder.token())));
     records.sort_by_key(|record| time_left(record.holder));
 
     // Sorted by time left, so the latest record of each period wins.
@@ -134,8 +142,10 @@ pub(crate) async fn last_runs(client: &Client, name: &str) -> String {
         .into_iter()
         .filter_map(|record| Some((record.period?.length(), record)))
         .collect();
-    let line =
-        |record: &RunRecord<'_>| format!("\n  the job last {}{}", record.run(), record.next_run());
+    let line = |record: &RunRecord<'_>| {
+        let (verb, origin, next) = (verb(has_ended), record.origin(), record.next_run());
+        format!("\n  the job last {verb} {origin}{next}")
+    };
     latest.values().map(line).collect()
 }
 
@@ -182,16 +192,16 @@ impl<'a> RunRecord<'a> {
         if self.is_note {
             format!("{name}  stores the status of a job")
         } else if self.marks_run {
-            format!("{name}  {}  marks a run of a job", self.run())
+            format!("{name}  recorded {}  marks a run of a job", self.origin())
         } else {
             format!("{name}  marks a call of a job")
         }
     }
 
-    /// Describes the run: `ran on web-1:20 3 min 2 s ago (2026-07-29T08:02:43Z)`.
-    fn run(&self) -> String {
+    /// Says where and when it was written: `on web-1:20 3 min 2 s ago (2026-07-29T08:02:43Z)`.
+    fn origin(&self) -> String {
         let (who, when) = (holder::who(self.holder), holder::when(self.holder));
-        format!("ran on {who}{when}")
+        format!("on {who}{when}")
     }
 
     /// Returns `; it is due again in 5 min`, or nothing if the record does not show that.

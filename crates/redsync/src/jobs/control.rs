@@ -12,7 +12,7 @@ use super::list::{literal_start, scheduled_job_of};
 use super::local_record::{self, JobMemory, LocalStore};
 use super::store::entries::ScheduleLabel;
 use super::store::periodic::ListedRuns;
-use super::store::snapshot::{OUTCOME_DELAY, Snapshot};
+use super::store::snapshot::Snapshot;
 use super::store::{JobStore, scheduled};
 use crate::admin::inspect::LockState;
 use crate::error::{Error, NodeError, Operation, OrderRefusal};
@@ -207,16 +207,13 @@ impl Redsync {
 
         // SAFETY RULE (protocol §12): a retry reads the records before the lock. If that is free afterwards, their
         // runs have ended.
-        let mut records = Vec::new();
-        if action == Action::Retry {
+        let (records, snapshot) = if action == Action::Retry {
             self.wait_until_start_is_past(&store.job).await?;
-            records = self.scheduled_records(&store).await?;
-        }
-        let mut snapshot = store.snapshot().await?.complete()?;
-        if action == Action::Retry && snapshot.runs.lacks_outcome() {
-            self.engine.clock.sleep(OUTCOME_DELAY).await;
-            store.confirm_crash(&mut snapshot).await?;
-        }
+            let records = self.scheduled_records(&store).await?;
+            (records, store.settled_snapshot().await?)
+        } else {
+            (Vec::new(), store.snapshot().await?.complete()?)
+        };
 
         let mut job = Controlled::new(self, store, snapshot);
         job.scan_for_period().await?;

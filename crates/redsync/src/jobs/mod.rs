@@ -43,7 +43,7 @@ pub use self::once::Once;
 #[cfg(feature = "blocking")]
 pub(crate) use self::run::attempt::Attempt;
 pub use self::run::turn::Turn;
-pub use self::run::verdict::{Guess, LastRun, SkipReason};
+pub use self::run::verdict::{Guess, LastRun, RunStatus, SkipReason};
 pub use self::run::{Begun, JobCall, Locked};
 #[cfg(feature = "schedule")]
 pub use self::schedule::next_times;

@@ -307,7 +307,7 @@ impl Once {
     ///
     /// May be dropped at any point.
     pub async fn is_done(&self) -> Result<bool, Error> {
-        Ok(self.obstacle().await?.is_some())
+        Ok(Call::new(self)?.obstacle().await?.is_some())
     }
 
     /// Returns the last run, if it keeps the job from being due. It takes no lock, and changes
@@ -321,7 +321,12 @@ impl Once {
     ///
     /// May be dropped at any point.
     pub async fn last_run(&self) -> Result<Option<LastRun>, Error> {
-        match self.obstacle().await? {
+        let call = Call::new(self)?;
+        let mut obstacle = call.obstacle().await?;
+        if let Some(reason) = &mut obstacle {
+            call.add_status(reason).await;
+        }
+        match obstacle {
             Some(SkipReason::Ran(last)) => Ok(Some(last)),
             _ => Ok(None),
         }
@@ -329,6 +334,9 @@ impl Once {
 
     /// Returns why a call would skip the job, or `None` if it is due. It takes no lock, and changes
     /// nothing.
+    ///
+    /// If a run that is not to be repeated seems to have crashed, the call checks again after a second, as
+    /// [`Redsync::job`] does.
     ///
     /// # Errors
     ///

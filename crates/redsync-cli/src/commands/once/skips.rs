@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use redsync::inspect::{Holder, Job, JobAttempt, JobState, LastRun, SkipReason};
+use redsync::inspect::{Holder, LastRun, RunStatus, SkipReason};
 use redsync_proto::Action;
 use redsync_proto::words::{clean, in_words, quoted};
 use serde_json::json;
@@ -49,7 +49,7 @@ impl Skip {
 
 impl Skips<'_> {
     /// Says why this call has skipped the job.
-    pub(super) async fn explain(&self, reason: SkipReason) -> Exit {
+    pub(super) fn explain(&self, reason: SkipReason) -> Exit {
         let Self { client, args, .. } = *self;
         let name = &args.run.name;
         let retry = command_for(Action::Retry, client, name);
@@ -68,7 +68,7 @@ impl Skips<'_> {
 
         let skip = match reason {
             SkipReason::Ran(last) if args.every.is_none() || !last.due_in.is_zero() => {
-                self.after_run(last).await
+                self.after_run(last)
             }
             SkipReason::Remembered {
                 due_in,
@@ -137,8 +137,9 @@ impl Skips<'_> {
             _ => Skip {
                 kind: "ran",
                 message: format!(
-                    "{} ran while this call waited; it is due again",
-                    quoted(name)
+                    "{} {} while this call waited; it is due again",
+                    quoted(name),
+                    if args.at_most_once { "started" } else { "ran" }
                 ),
                 ..Skip::default()
             },
@@ -147,7 +148,7 @@ impl Skips<'_> {
     }
 
     /// Explains a skip because of the `last` run.
-    async fn after_run(&self, last: LastRun) -> Skip {
+    fn after_run(&self, last: LastRun) -> Skip {
         let Self { client, args, .. } = *self;
         let (name, who) = (quoted(&args.run.name), holder::who(&last.holder));
         let (when, due_in) = (holder::when(&last.holder), in_words(last.due_in));
@@ -157,25 +158,29 @@ impl Skips<'_> {
             false => format!("it is due again in {due_in}"),
         };
 
-        let job = self.read_at_most_once_job().await;
-        let (kind, message) = if last.has_other_schedule {
-            let why = format!("it ran on {who} under another schedule");
-            let fix = "if these are two jobs, give each its own name";
-            ("ran", format!("{name} is skipped, because {why}; {fix}"))
-        } else if job.as_ref().is_some_and(|job| self.is_under_way(job)) {
-            let message = format!("{name} started on {who}{when}, and has not succeeded yet");
-            ("ran", message)
-        } else if job.as_ref().is_some_and(has_failed) {
-            let why = "--at-most-once does not repeat it";
-            let fix = format!("to retry it, run {retry}, and then call it again");
-            let message = format!("{name} failed on {who}{when}, and {why}; {fix}");
-            ("failed", message)
-        } else if args.at_most_once && args.every.is_some() {
-            // A job with a period stores no outcome.
-            let fix = format!("if that run has failed, retry it with {retry}");
-            ("ran", format!("{name} ran on {who}{when}; {next}; {fix}"))
-        } else {
-            ("ran", format!("{name} ran on {who}{when}; {next}"))
+        let verb = match last.status {
+            RunStatus::Succeeded => "ran",
+            RunStatus::Failed => "failed",
+            _ => "started",
+        };
+        let run = format!("{name} {verb} on {who}{when}");
+        let (kind, message) = match last.status {
+            _ if last.has_other_schedule => {
+                let why = format!("it {verb} on {who} under another schedule");
+                let fix = "if these are two jobs, give each its own name";
+                ("ran", format!("{name} is skipped, because {why}; {fix}"))
+            }
+            RunStatus::Succeeded => ("ran", format!("{run}; {next}")),
+            RunStatus::Running => ("ran", format!("{run}, and has not succeeded yet")),
+            RunStatus::Failed => {
+                let why = "--at-most-once does not repeat it";
+                let fix = format!("to retry it, run {retry}, and then call it again");
+                ("failed", format!("{run}, and {why}; {fix}"))
+            }
+            _ => {
+                let fix = format!("if that run has failed, retry it with {retry}");
+                ("ran", format!("{run}; {next}; {fix}"))
+            }
         };
         Skip {
             kind,
@@ -185,20 +190,6 @@ impl Skips<'_> {
             // An edited schedule looks the same as two jobs with one name.
             is_doubtful: last.has_other_schedule,
         }
-    }
-
-    /// Reads a scheduled at-most-once job, whose record only shows that a run has started.
-    /// A quiet call saves this request.
-    async fn read_at_most_once_job(&self) -> Option<Job> {
-        if !self.args.at_most_once || self.args.schedule.is_none() || self.report.quiet {
-            return None;
-        }
-        self.client.redsync.job(&self.args.run.name).await.ok()?
-    }
-
-    /// Returns true if the job's lock is held, and this call's time has no success.
-    fn is_under_way(&self, job: &Job) -> bool {
-        job.running.is_some() && time_of(job.last_success.as_ref()) < self.time
     }
 
     /// Prints the message. With `--quiet`, only a doubtful skip is reported, once for each skipped run.
@@ -240,16 +231,4 @@ impl Skips<'_> {
             None => self.time,
         }
     }
-}
-
-/// Returns true if the run on record has failed.
-fn has_failed(job: &Job) -> bool {
-    // A pause hides the failure in the job's state.
-    let is_last = time_of(job.last_failure.as_ref()) > time_of(job.last_success.as_ref());
-    job.running.is_none() && (is_last || job.state(Duration::MAX) == JobState::Failed)
-}
-
-/// Returns the scheduled time of `attempt`, in seconds since 1970.
-fn time_of(attempt: Option<&JobAttempt>) -> Option<u64> {
-    attempt.map(|attempt| attempt.scheduled.as_secs())
 }

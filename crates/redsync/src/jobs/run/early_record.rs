@@ -388,8 +388,9 @@ impl EarlyRecord {
             let fault = NodeFault::disconnected(
                 "it has stopped answering, and may keep the record of a run that has not started",
             );
-            let fix =
-                format!("if the next call says that it ran on {owner}, unlock {name} by force");
+            let fix = format!(
+                "if the next call skips the job because of a run on {owner}, unlock {name} by force"
+            );
             NodeError::failed(node.to_string(), fault.with_fix(fix))
         };
         let errors = sent.iter().map(error).collect();

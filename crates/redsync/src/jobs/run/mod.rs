@@ -36,8 +36,9 @@ use self::attempt::Attempt;
 use self::call::Call;
 use self::query::{Arrival, Cause, Finding, Undecided};
 use self::turn::Turn;
-use self::verdict::{Guess, SkipReason};
+use self::verdict::{Guess, RunStatus, SkipReason};
 use super::Once;
+use super::store::JobStore;
 use super::store::replicas::Probe;
 use super::store::snapshot::Snapshot;
 use crate::admin::inspect::LockState;
@@ -73,10 +74,11 @@ impl Once {
     }
 
     /// As [`begin`](Once::begin), with the `lock` step of the `redsync` command. That gets the time until the next
-    /// scheduled time, or the period.
+    /// scheduled time, or the period. Unless it `needs_status`, a skip saves the request for the status of the last run.
     #[doc(hidden)]
     pub async fn begin_with<E, L: Future<Output = Locked<E>>>(
         &self,
+        needs_status: bool,
         lock: impl FnOnce(Duration) -> L,
     ) -> Result<Begun<E>, Error> {
         let call = Call::new(self)?;
@@ -84,10 +86,15 @@ impl Once {
             Run::Scheduled(time) => (Some(time), Duration::ZERO),
             Run::Periodic(period) => (None, period.length()),
         };
-        let skipped = |reason| Begun::Skipped(reason, time.map(|time| time.time));
-        let mut arrived = match call.arrive().await? {
+        let skipped = async |mut reason| {
+            if needs_status {
+                call.add_status(&mut reason).await;
+            }
+            Begun::Skipped(reason, time.map(|time| time.time))
+        };
+        let mut arrived = match call.clone().arrive().await? {
             Ok(arrived) => arrived,
-            Err(reason) => return Ok(skipped(reason)),
+            Err(reason) => return Ok(skipped(reason).await),
         };
 
         let next_in = time.map_or(period, |time| arrived.call.time_until(time.until));
@@ -102,12 +109,10 @@ impl Once {
                 _ => return Ok(Begun::NotLocked(error)),
             },
         };
-        Ok(step.map_or_else(skipped, |turn| Begun::Turn(Box::new(turn))))
-    }
-
-    /// Returns what keeps the job from being due, without changing anything.
-    pub(super) async fn obstacle(&self) -> Result<Option<SkipReason>, Error> {
-        Ok(Call::new(self)?.query(None).await?.skip.clone())
+        Ok(match step {
+            Ok(turn) => Begun::Turn(Box::new(turn)),
+            Err(reason) => skipped(reason).await,
+        })
     }
 }
 
@@ -555,16 +560,6 @@ impl Call {
         Ok(Some(SkipReason::NotItsDay { due_in }))
     }
 
-    /// As [`Once::skip_reason`].
-    pub(super) async fn forecast(&self) -> Result<Option<SkipReason>, Error> {
-        match self.query(None).await?.skip.clone() {
-            None if self.is_off_day => {
-                self.waits_for_its_day(&self.snapshot(self.query_timeout()).await?)
-            }
-            skip => Ok(skip),
-        }
-    }
-
     /// Begins to read the job's entries in the background, before this attempt replaces them.
     fn read_earlier_attempts(&self) -> EarlierAttempts {
         let (sender, receiver) = oneshot::channel();
@@ -637,5 +632,45 @@ impl JobCall {
             events::job_order_denied(job);
         }
         Ok(Turn { guard, attempt })
+    }
+}
+
+/// # Looking without a call
+impl Call {
+    /// Returns what keeps the job from being due.
+    pub(super) async fn obstacle(&self) -> Result<Option<SkipReason>, Error> {
+        Ok(self.query(None).await?.skip.clone())
+    }
+
+    /// As [`Once::skip_reason`].
+    pub(super) async fn forecast(&self) -> Result<Option<SkipReason>, Error> {
+        match self.obstacle().await? {
+            Some(mut reason) => {
+                self.add_status(&mut reason).await;
+                Ok(Some(reason))
+            }
+            None if self.is_off_day => {
+                self.waits_for_its_day(&self.snapshot(self.query_timeout()).await?)
+            }
+            None => Ok(None),
+        }
+    }
+
+    /// Finds out what has become of the run in `reason`, if its record shows only that it has started. If the job's
+    /// entries cannot be read, that remains all that is known.
+    pub(super) async fn add_status(&self, reason: &mut SkipReason) {
+        let (SkipReason::Ran(last), Run::Scheduled(time)) = (reason, self.run) else {
+            return;
+        };
+        if last.status != RunStatus::Started {
+            return;
+        }
+        let store = JobStore {
+            timeout: self.engine().defaults.query_timeout,
+            ..self.store.clone()
+        };
+        if let Ok(snapshot) = Box::pin(store.settled_snapshot()).await {
+            last.status = RunStatus::of_early_record(self.timeline(&snapshot).status(time));
+        }
     }
 }

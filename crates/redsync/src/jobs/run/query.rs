@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::call::Call;
-use super::verdict::{Guess, LastRun, SkipReason};
+use super::verdict::{Guess, LastRun, RunStatus, SkipReason};
 use crate::error::{Error, NodeError, Operation};
 use crate::events::RequestKind;
 use crate::jobs::store::order::StoredOrder;
@@ -335,6 +335,11 @@ impl Call {
     fn last_run(&self, record: &RunRecord, decision: &Decision) -> LastRun {
         let mut last_run = LastRun {
             holder: record.holder.clone(),
+            status: if self.job.at_most_once {
+                RunStatus::Started
+            } else {
+                RunStatus::Succeeded
+            },
             due_in: Duration::ZERO,
             has_other_schedule: false,
             is_next_called_off: false,

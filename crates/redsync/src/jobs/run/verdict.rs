@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::node::Holder;
+use crate::protocol::Status;
 use crate::protocol::words::{clean, in_words};
 
 /// Why a job is not due: the result of [`Once::skip_reason`](crate::Once::skip_reason).
@@ -26,7 +27,7 @@ use crate::protocol::words::{clean, in_words};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum SkipReason {
-    /// The nodes have the record of a run.
+    /// The nodes have the record of a run. Its [status](LastRun::status) says whether that has succeeded.
     Ran(LastRun),
     /// The nodes lack that record, but this machine [remembers](crate::Once::memory) the run.
     #[non_exhaustive]
@@ -69,7 +70,13 @@ impl fmt::Display for SkipReason {
         match self {
             Self::Ran(last) => {
                 let owner = last.holder.owner().unwrap_or("an unknown machine");
-                write!(f, "the job has run on {}", clean(owner, usize::MAX))?;
+                let verb = match last.status {
+                    RunStatus::Succeeded => "has run",
+                    RunStatus::Running => "is running",
+                    RunStatus::Failed => "has failed",
+                    RunStatus::Started => "has started",
+                };
+                write!(f, "the job {verb} on {}", clean(owner, usize::MAX))?;
                 if last.has_other_schedule {
                     f.write_str(" under another schedule")?;
                 }
@@ -109,6 +116,8 @@ impl fmt::Display for SkipReason {
 pub struct LastRun {
     /// Who ran the job. [`Holder::since`] is when, by the clock of that machine.
     pub holder: Holder,
+    /// What has become of the run.
+    pub status: RunStatus,
     /// How long until the job is due again, at the latest.
     pub due_in: Duration,
     /// True if that run was under a schedule with other times. Either the schedule was edited, or
@@ -116,6 +125,33 @@ pub struct LastRun {
     pub has_other_schedule: bool,
     /// True if an operator has skipped or paused the run that would be due then.
     pub is_next_called_off: bool,
+}
+
+/// What has become of a [`LastRun`]. Only a job that runs [at most once](crate::Once::at_most_once) is on record
+/// before it has succeeded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RunStatus {
+    /// It has succeeded.
+    Succeeded,
+    /// It still holds the job's lock.
+    Running,
+    /// It has failed or crashed.
+    Failed,
+    /// It has started, and its outcome is not known. A job with a period stores none.
+    Started,
+}
+
+impl RunStatus {
+    /// Returns the status of a run whose record precedes its work, and whose time has this `status`.
+    pub(super) const fn of_early_record(status: Status) -> Self {
+        match status {
+            Status::Succeeded => Self::Succeeded,
+            Status::Running => Self::Running,
+            Status::Failed => Self::Failed,
+            _ => Self::Started,
+        }
+    }
 }
 
 /// Why a job runs although the nodes cannot say whether it already has, because they are new or

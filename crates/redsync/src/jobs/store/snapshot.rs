@@ -116,6 +116,16 @@ impl JobStore {
         })
     }
 
+    /// Reads the job with its entries, and takes the time to [confirm](Self::confirm_crash) a crash.
+    pub(crate) async fn settled_snapshot(&self) -> Result<Snapshot, Error> {
+        let mut snapshot = self.snapshot().await?.complete()?;
+        if snapshot.runs.lacks_outcome() {
+            self.engine.clock.sleep(OUTCOME_DELAY).await;
+            self.confirm_crash(&mut snapshot).await?;
+        }
+        Ok(snapshot)
+    }
+
     /// Reads the job again, [a moment](OUTCOME_DELAY) after `first` has seemed to show a crash. An attempt stores
     /// its outcome while it releases the lock, so that may have been on its way.
     pub(crate) async fn confirm_crash(&self, first: &mut Snapshot) -> Result<(), Error> {
