@@ -13,7 +13,7 @@ pub(crate) use self::debug::debug_error;
 pub use self::order_refusal::OrderRefusal;
 use crate::events::LossReason;
 use crate::node::{Applied, FaultKind, Holder, InvalidUrl, NodeFault, Remedy};
-use crate::protocol::{InvalidOption, LockName, Quorum};
+use crate::protocol::{Doubt, InvalidOption, LockName, Quorum};
 
 /// Why a lock could not be acquired, extended, released or inspected.
 ///
@@ -80,9 +80,9 @@ pub enum Error {
         total: usize,
         /// The nodes that did not agree.
         nodes: Vec<NodeError>,
-        /// True if the nodes may have forgotten that the job of this name has run.
+        /// Why the job of this name may have run already.
         #[doc(hidden)]
-        is_job_in_doubt: bool,
+        doubt: Option<Doubt>,
         /// True if the attempt was to record a run of the job of this name.
         #[doc(hidden)]
         is_about_record: bool,
@@ -278,7 +278,7 @@ impl Error {
             operation,
             total,
             nodes,
-            is_job_in_doubt: false,
+            doubt: None,
             is_about_record: false,
         }
     }
@@ -416,7 +416,7 @@ impl Error {
     }
 
     /// Returns true if a job did not start because the nodes may have forgotten its last run, as after
-    /// a restart. A job that runs [at most once](crate::Once::at_most_once) then fails instead of guessing.
+    /// a restart, or because an edit of its schedule may have moved that run to this time. A job that runs [at most once](crate::Once::at_most_once) then fails instead of guessing.
     ///
     /// The kind is [`ErrorKind::NoQuorum`], as in an outage, but a retry cannot bring the record back.
     /// Check whether the job has run, and call [`retry_job`](crate::Redsync::retry_job) if it has not.
@@ -443,13 +443,7 @@ impl Error {
     /// # }
     /// ```
     pub const fn is_in_doubt(&self) -> bool {
-        matches!(
-            self,
-            Self::NoQuorum {
-                is_job_in_doubt: true,
-                ..
-            }
-        )
+        matches!(self, Self::NoQuorum { doubt: Some(_), .. })
     }
 
     /// Returns true if waiting cannot help a caller whose attempt has failed with this error.

@@ -66,6 +66,7 @@ mod jobs {
     mod once;
     mod orders;
     mod schedules;
+    mod second_payments;
     mod statements;
     mod unstarted;
 }

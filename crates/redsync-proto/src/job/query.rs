@@ -107,6 +107,8 @@ pub struct Decision {
     pub is_final: bool,
     /// The vote of each reading. `None` if the call is [too early](ScheduledTime::too_early_by) for its node.
     pub votes: Vec<Option<JobVote>>,
+    /// Why the nodes that vote [`JobVote::Unknown`] do so.
+    pub doubt: Doubt,
     /// The record of the last run.
     pub record: Option<RunRecord>,
     /// The nodes' clock.
@@ -117,6 +119,15 @@ pub struct Decision {
     pub local: LocalRecord,
     /// All that the call knows.
     pub standing: Standing,
+}
+
+/// Why a job may have run, although no record covers the call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Doubt {
+    /// The nodes may have lost that record.
+    LostRecord,
+    /// The last record is of another schedule, and an edit may have moved its run to the call's time.
+    MovedRun,
 }
 
 /// What a call knows about the run that it is for.
@@ -137,11 +148,12 @@ impl JobQuery {
         let orders = readings.iter().map(|reading| reading.order);
         let stored = orders.fold(Order::default(), Order::merge);
         let mut votes: Vec<_> = readings.iter().map(|it| self.vote(it, &stored)).collect();
+        let mut doubt = Doubt::LostRecord;
 
         let (standing, mut obstacle, record, local) = match self.run {
             Run::Scheduled(time) => {
                 let timeline = self.timeline(time, readings, stored, local, clock);
-                Self::raise_doubts(time, &timeline, readings, &mut votes);
+                doubt = self.raise_doubts(time, &timeline, readings, &mut votes);
                 let (obstacle, local) = (timeline.obstacle(time), timeline.local_record(time));
                 let record = timeline.runs().record().map(Entry::id);
                 (
@@ -174,6 +186,7 @@ impl JobQuery {
             obstacle,
             is_final: has_majority && (obstacle.is_some() || is_due),
             votes,
+            doubt,
             record: records.find(|it| Some(it.id()) == record).cloned(),
             clock,
             stored,
@@ -246,25 +259,32 @@ impl JobQuery {
         Timeline::new(runs, stored, local, clock, self.calendar.clone())
     }
 
-    /// Corrects the `votes` of the `readings` on `time`.
+    /// Corrects the `votes` of the `readings` on `time`, and returns the reason.
     ///
-    /// SAFETY RULE (protocol §12): a node that may have dropped the record is in doubt, like one that has restarted.
-    /// A retry says that an operator has looked.
+    /// SAFETY RULE (protocol §12): a node that may have dropped the record is in doubt, like one that has restarted. So
+    /// are all nodes about a payment that may have moved. A retry says that an operator has looked.
     fn raise_doubts(
+        &self,
         time: ScheduledTime,
         timeline: &Timeline,
         readings: &[Reading],
         votes: &mut [Option<JobVote>],
-    ) {
+    ) -> Doubt {
         if timeline.order().retries(time) {
-            return;
+            return Doubt::LostRecord;
         }
+        let has_moved = self.at_most_once && timeline.may_have_moved_to(time);
         for (vote, reading) in votes.iter_mut().zip(readings) {
-            if vote.is_some() && reading.may_have_dropped_record(time) {
+            if vote.is_some() && (has_moved || reading.may_have_dropped_record(time)) {
                 *vote = Some(JobVote::Unknown {
                     wait: Duration::MAX,
                 });
             }
+        }
+        if has_moved {
+            Doubt::MovedRun
+        } else {
+            Doubt::LostRecord
         }
     }
 

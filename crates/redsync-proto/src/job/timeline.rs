@@ -155,6 +155,20 @@ impl Timeline {
         }
     }
 
+    /// Returns true if an edit of the schedule may have moved the last run to `time`: the two are less than half as far
+    /// apart as each is from its neighbours. So neither an added time nor the next night's counts.
+    pub fn may_have_moved_to(&self, time: ScheduledTime) -> bool {
+        let Some(last) = self.runs.record().map(|record| record.scheduled) else {
+            return false;
+        };
+        if last.schedule == time.schedule || last.time >= time.time {
+            return false;
+        }
+        let shift = Duration::from_secs(time.time - last.time);
+        let mut neighbours = [last, time].into_iter().chain(self.previous(time));
+        neighbours.all(|it| shift * 2 < it.gap())
+    }
+
     /// Returns the status of `time`.
     pub fn status(&self, time: ScheduledTime) -> Status {
         let obstacle = self.obstacle(time);
@@ -570,7 +584,10 @@ impl Timeline {
         let do_nodes_know = self.status_of_attempt(time).is_some()
             || self.order.retries(time)
             || registered == Some(Status::Recorded);
-        if do_nodes_know || runs.is_forgotten() {
+        // Off the list, a retry would be about the old schedule's run.
+        let was_refused = seen == Some(Status::Unknown);
+        let needs_new_schedule = was_refused && self.may_have_moved_to(time);
+        if do_nodes_know || runs.is_forgotten() && !needs_new_schedule {
             return None;
         }
         let register = |after, lost| Some(Registration { after, lost });
@@ -601,7 +618,6 @@ impl Timeline {
         }
 
         // SAFETY RULE (protocol §12): another machine may have run it, so a payment waits for a retry.
-        let was_refused = seen == Some(Status::Unknown);
         let has_lost_runs = self.has_lost_runs(time, seen);
         if was_refused || at_most_once && (has_lost_runs || self.may_have_lost_attempts(time, seen))
         {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Error, ErrorKind, Lost, NodeError, Operation};
 use crate::node::Holder;
 use crate::protocol::words::{self, Message, NEW_OR_RESTARTED};
-use crate::protocol::{LockName, Quorum, Token};
+use crate::protocol::{Doubt, LockName, Quorum, Token};
 
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -85,8 +85,22 @@ impl Error {
             }
             Self::NoQuorum {
                 name: Some(name),
+                doubt: Some(Doubt::MovedRun),
+                ..
+            } => {
+                write!(
+                    f,
+                    "job {name:?} is in doubt: it started shortly before under another schedule, so this may be the same run"
+                )?;
+                write_fix(
+                    f,
+                    "use one schedule and one name for each job; if this is the same run, call skip_job, or else retry_job",
+                )
+            }
+            Self::NoQuorum {
+                name: Some(name),
                 nodes,
-                is_job_in_doubt: true,
+                doubt: Some(Doubt::LostRecord),
                 ..
             } => {
                 let (restarted, failed): (Vec<_>, Vec<_>) =

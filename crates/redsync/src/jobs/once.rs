@@ -369,8 +369,8 @@ impl Once {
         }
     }
 
-    /// Sets whether the job runs or is skipped if it is *in doubt*, which means that the nodes may
-    /// have lost the record of its last run.
+    /// Sets whether the job runs or is skipped if it is *in doubt*, which means that it may have run
+    /// although the nodes have no record of this run.
     ///
     /// Without this option, the result depends on the job:
     ///
@@ -396,6 +396,9 @@ impl Once {
     /// record. redsync checks that only if the call is over five minutes late, or has waited for
     /// the lock. It does not check on loopback, with the restart guard off, or on a connection of
     /// your own.
+    ///
+    /// Such a job is in doubt too if it has started under another schedule, less than half an interval before this
+    /// time. An edit may then have moved that run, as from 02:30 to 03:30.
     ///
     /// # With a period
     ///

@@ -7,6 +7,7 @@ use redsync_proto::Action;
 use redsync_proto::words::{clean, in_words, quoted};
 use serde_json::json;
 
+use super::other_doubt;
 use crate::cli::OnceArgs;
 use crate::commands::orders::command_for;
 use crate::exit::Exit;
@@ -130,7 +131,8 @@ impl Skips<'_> {
             }
             SkipReason::InDoubt => {
                 let why = format!(
-                    "you passed --unknown skip and the nodes may have forgotten that it has run; if it has not, use {retry}"
+                    "you passed --unknown skip and the nodes may have forgotten that it has run{}; if it has not run, use {retry}",
+                    other_doubt(args)
                 );
                 skipped("in_doubt", why).doubtful()
             }

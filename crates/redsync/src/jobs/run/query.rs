@@ -15,8 +15,8 @@ use crate::jobs::store::periodic::{PeriodicQuery, micros};
 use crate::jobs::store::{NodeAnswer, scheduled};
 use crate::node::Uptime;
 use crate::protocol::{
-    Decision, Instant, JobQuery, JobVote, LocalRun, Obstacle, Reading, RecordedRun, Run, RunRecord,
-    Standing,
+    Decision, Doubt, Instant, JobQuery, JobVote, LocalRun, Obstacle, Reading, RecordedRun, Run,
+    RunRecord, Standing,
 };
 
 /// The result of a query.
@@ -53,7 +53,7 @@ pub(super) enum Cause {
     ClocksBehind(Duration),
     /// The nodes may have lost the record of a job with a period, which is due in any case after this long.
     DoubtFor(Duration),
-    /// The nodes may have lost the record of a scheduled time.
+    /// The nodes may have lost the record of a scheduled time, or its run may have moved.
     EndlessDoubt,
 }
 
@@ -237,6 +237,12 @@ impl Call {
             (_, None) if is_presumed_due => return Ok(InDoubt::Run(Guess::Restarted)),
             (_, None) => {}
         }
+        if decision.doubt == Doubt::MovedRun {
+            // No node is to blame.
+            let error = self.error(Vec::new(), Some(Doubt::MovedRun));
+            let cause = Cause::EndlessDoubt;
+            return Err(Undecided { error, cause });
+        }
         Err(self.undecided(decision, answers, errors, wait))
     }
 
@@ -289,14 +295,16 @@ impl Call {
             (None, None) => Cause::Outage,
         };
 
-        let mut error = self.store.no_quorum(Operation::Lock, errors);
-        if let Error::NoQuorum {
-            is_job_in_doubt, ..
-        } = &mut error
-        {
-            *is_job_in_doubt = doubt.is_some();
-        }
+        let error = self.error(errors, doubt.map(|_| Doubt::LostRecord));
         Undecided { error, cause }
+    }
+
+    fn error(&self, errors: Vec<NodeError>, reason: Option<Doubt>) -> Error {
+        let mut error = self.store.no_quorum(Operation::Lock, errors);
+        if let Error::NoQuorum { doubt, .. } = &mut error {
+            *doubt = reason;
+        }
+        error
     }
 
     /// Describes `obstacle` for the caller.

@@ -1,0 +1,116 @@
+//! Edits, flushes and orders that must lead to no second payment, and to no false statement that invites one.
+
+use redsync::inspect::JobState;
+use redsync::{Error, Once, Redsync};
+use redsync_testkit::secs;
+
+use crate::support::calendar::Calendar;
+use crate::support::scripted::Scripted;
+
+const HOUR: u64 = 3_600;
+const DAY: u64 = 24 * HOUR;
+const NIGHTLY: &str = "30 2 * * *";
+
+/// Three nodes, whose clock starts at midnight of day 0.
+struct World {
+    calendar: Calendar,
+    nodes: Vec<Scripted>,
+    client: Redsync,
+}
+
+impl World {
+    fn new() -> Self {
+        let calendar = Calendar::new();
+        let nodes = calendar.nodes(3);
+        Self {
+            client: calendar.client(&nodes),
+            calendar,
+            nodes,
+        }
+    }
+
+    /// Waits until half past this `hour`.
+    async fn at(&self, day: u64, hour: u64) {
+        self.calendar
+            .at((day * DAY + hour * HOUR + 1_800) as f64)
+            .await;
+    }
+
+    fn payment(&self, schedule: &str) -> Once {
+        let job = self.client.once_at("job", format!("TZ=UTC {schedule}"));
+        job.at_most_once()
+    }
+
+    async fn state(&self) -> Option<JobState> {
+        Some(self.client.job("job").await.unwrap()?.state(secs(300)))
+    }
+}
+
+/// Returns true if the call has run the work.
+async fn pays(job: &Once) -> Result<bool, Error> {
+    Ok(job.run(async { Ok::<_, ()>(()) }).await?.is_some())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_payment_that_one_machine_has_moved_is_made_once_each_night() {
+    let world = World::new();
+    for day in 0..2 {
+        world.at(day, 2).await;
+        assert!(pays(&world.payment(NIGHTLY)).await.unwrap());
+
+        world.at(day, 3).await;
+        let error = pays(&world.payment("30 3 * * *")).await.unwrap_err();
+
+        assert!(error.is_in_doubt() && error.to_string().contains("another schedule"));
+        assert_eq!(world.state().await, Some(JobState::Unknown));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_or_a_skip_settles_a_moved_payment_even_if_it_was_off_the_list() {
+    for (retries, forgets) in [(true, false), (false, false), (true, true), (false, true)] {
+        let world = World::new();
+        let moved = world.payment("30 3 * * *");
+        world.at(0, 2).await;
+        pays(&world.payment(NIGHTLY)).await.unwrap();
+        assert!(!forgets || world.client.forget_job("job").await.unwrap());
+        world.at(0, 3).await;
+        pays(&moved).await.unwrap_err();
+
+        if retries {
+            world.client.retry_job("job").await.unwrap().unwrap();
+        } else {
+            world.client.skip_job("job").await.unwrap().unwrap();
+        }
+
+        assert_eq!(pays(&moved).await.unwrap(), retries);
+        assert!(!pays(&moved).await.unwrap());
+        assert_eq!(world.state().await, Some(JobState::Ok));
+        world.at(1, 3).await;
+        assert!(pays(&moved).await.unwrap());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_edit_that_moves_no_payment_is_not_refused() {
+    for (schedule, day, hour, at_most_once) in [
+        ("30 2,3 * * *", 0, 3, true),
+        ("30 * * * *", 0, 3, true),
+        ("30 14 * * *", 0, 14, true),
+        ("30 1 * * *", 1, 1, true),
+        ("30 3 * * *", 0, 3, false),
+    ] {
+        let world = World::new();
+        world.at(0, 2).await;
+        pays(&world.payment(NIGHTLY)).await.unwrap();
+
+        world.at(day, hour).await;
+        let edited = if at_most_once {
+            world.payment(schedule)
+        } else {
+            world.client.once_at("job", format!("TZ=UTC {schedule}"))
+        };
+
+        assert!(pays(&edited).await.unwrap(), "{schedule}");
+    }
+}
