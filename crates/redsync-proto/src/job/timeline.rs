@@ -138,21 +138,43 @@ impl Timeline {
 
     /// Returns what keeps a call from running `time`.
     pub fn obstacle(&self, time: ScheduledTime) -> Option<Obstacle> {
-        let record = self.runs.record();
-        let is_remembered = self.local.run.is_some_and(|run| {
-            let is_lost = record.is_none_or(|record| record.id() != run.id);
-            is_lost && time.time <= run.began.as_secs()
-        });
-
-        if record.is_some_and(|record| record.scheduled.covers(time)) {
+        if self
+            .runs
+            .record()
+            .is_some_and(|record| record.scheduled.covers(time))
+        {
             Some(Obstacle::Record)
         } else if !self.order.calls_off(time) {
-            is_remembered.then_some(Obstacle::LocalRun)
+            self.remembers_run(time).then_some(Obstacle::LocalRun)
         } else if self.stored.calls_off(time) {
             Some(Obstacle::Order)
         } else {
             Some(Obstacle::LocalOrder)
         }
+    }
+
+    /// Returns the obstacle to tell a caller of. A pause that has ended, or a later skip, also calls off a time that has
+    /// run. An operator who heard only of that would repeat the run.
+    pub fn reason(&self, time: ScheduledTime) -> Option<Obstacle> {
+        match self.obstacle(time) {
+            Some(Obstacle::Order | Obstacle::LocalOrder)
+                if self.remembers_run(time) && !self.is_paused() =>
+            {
+                Some(Obstacle::LocalRun)
+            }
+            obstacle => obstacle,
+        }
+    }
+
+    /// Returns true if only the machine remembers a run that stands for `time`.
+    fn remembers_run(&self, time: ScheduledTime) -> bool {
+        self.local.run.is_some_and(|run| {
+            let is_lost = self
+                .runs
+                .record()
+                .is_none_or(|record| record.id() != run.id);
+            is_lost && time.time <= run.began.as_secs()
+        })
     }
 
     /// Returns true if an edit of the schedule may have moved the last run to `time`: the two are less than half as far

@@ -1,10 +1,11 @@
 //! Edits, flushes and orders that must lead to no second payment, and to no false statement that invites one.
 
-use redsync::inspect::JobState;
+use redsync::inspect::{JobState, SkipReason};
 use redsync::{Error, Once, Redsync};
 use redsync_testkit::secs;
 
-use crate::support::calendar::Calendar;
+use crate::support::calendar::{Calendar, flush};
+use crate::support::jobs::Memory;
 use crate::support::scripted::Scripted;
 
 const HOUR: u64 = 3_600;
@@ -39,6 +40,12 @@ impl World {
     fn payment(&self, schedule: &str) -> Once {
         let job = self.client.once_at("job", format!("TZ=UTC {schedule}"));
         job.at_most_once()
+    }
+
+    async fn flush(&self) {
+        for node in &self.nodes {
+            flush(node).await;
+        }
     }
 
     async fn state(&self) -> Option<JobState> {
@@ -113,4 +120,33 @@ async fn an_edit_that_moves_no_payment_is_not_refused() {
 
         assert!(pays(&edited).await.unwrap(), "{schedule}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_remembered_payment_is_not_said_to_have_fallen_into_a_pause() {
+    let world = World::new();
+    let job = world.payment(NIGHTLY).memory(Memory::default());
+    world.at(0, 2).await;
+    pays(&job).await.unwrap();
+    world
+        .client
+        .pause_job("job", secs(HOUR))
+        .await
+        .unwrap()
+        .unwrap();
+    pays(&job).await.unwrap();
+
+    world.flush().await;
+    let during = job.skip_reason().await.unwrap();
+    world.at(0, 4).await;
+    let after = job.skip_reason().await.unwrap();
+
+    assert!(
+        matches!(during, Some(SkipReason::Paused { .. })),
+        "{during:?}"
+    );
+    assert!(
+        matches!(after, Some(SkipReason::Remembered { .. })),
+        "{after:?}"
+    );
 }

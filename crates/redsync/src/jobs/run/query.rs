@@ -309,6 +309,10 @@ impl Call {
 
     /// Describes `obstacle` for the caller.
     fn describe(&self, obstacle: Obstacle, decision: &Decision, order: &StoredOrder) -> SkipReason {
+        let obstacle = match &decision.standing {
+            Standing::Scheduled(time, timeline) => timeline.reason(*time).unwrap_or(obstacle),
+            Standing::Periodic(_) => obstacle,
+        };
         if let (Obstacle::Record, Some(record)) = (obstacle, &decision.record) {
             return SkipReason::Ran(self.last_run(record, decision));
         }
