@@ -7,8 +7,9 @@
 use alloc::format;
 use alloc::string::String;
 use core::str::FromStr;
+use core::time::Duration;
 
-use crate::{Holder, InvalidOption, LockName, ScheduledTime, Timestamp, token_id};
+use crate::{Holder, InvalidOption, LockName, ScheduledTime, TimeLeft, Timestamp, token_id};
 
 /// A lease whose token has the payload `TIME UNTIL HASH KEY=VALUE... | TEXT`. Readers skip the keys that they do
 /// not know. The run record of a scheduled time has this form too, without a text.
@@ -76,6 +77,15 @@ impl Entry {
         let by_machine = self.holder.since().map(|since| since.saturating_add(took));
         self.value("ended")
             .or(by_machine.map(Timestamp::from_millis))
+    }
+
+    /// Returns for how long its node has had it, at least. That follows from its TTL, so its writer's clock may be wrong.
+    pub fn age(&self) -> Option<Duration> {
+        let TimeLeft::For(left) = self.holder.time_left() else {
+            return None;
+        };
+        let written = Duration::from_millis(self.holder.since()?);
+        Some(self.scheduled.record_expiry(written).saturating_sub(left))
     }
 
     pub(crate) fn is_same_attempt(&self, other: &Self) -> bool {

@@ -58,6 +58,17 @@ pub struct Reading {
     pub order: Order,
     /// What the node may have dropped. Filled in only if the query [needs](JobQuery::needs_losses) that.
     pub losses: Losses,
+    /// The job's registration. Filled in only if the node has [dropped](Losses::has_dropped_keys) keys.
+    pub registration: Option<Witness>,
+}
+
+/// A key of the job that shows what its node cannot have dropped.
+#[derive(Clone, Copy, Debug)]
+pub struct Witness {
+    /// For how long the node has had it, at least.
+    pub age: Duration,
+    /// True if the node's ledger has it too.
+    pub is_in_ledger: bool,
 }
 
 /// What a server's statistics say about keys that it has dropped since its start.
@@ -69,6 +80,13 @@ pub struct Losses {
     pub has_evicted: bool,
     /// True if it is a member of a cluster, where each name has a ledger of its own.
     pub is_sharded: bool,
+}
+
+impl Losses {
+    /// Returns true if it may have dropped any key.
+    pub const fn has_dropped_keys(self) -> bool {
+        self.was_flushed || self.has_evicted
+    }
 }
 
 /// A run record on one node.
@@ -328,18 +346,27 @@ impl JobQuery {
 }
 
 impl Reading {
-    /// A flush leaves no record at all, and no order from before the `time`. An eviction may take a single key, but a ledger that has an earlier record
-    /// would have a later one too.
+    /// A flush leaves no key from before the `time`. An eviction may take a single key, but a ledger that has an earlier
+    /// one would have a later one too.
     fn may_have_dropped_record(&self, time: ScheduledTime) -> bool {
-        let Losses {
-            was_flushed,
-            has_evicted,
-            is_sharded,
-        } = self.losses;
-        let has_ledger = !is_sharded && self.records.iter().any(|record| record.is_in_ledger);
         let before = Duration::from_secs(time.time).saturating_sub(ScheduledTime::TOLERANCE);
-        let has_earlier_order = (self.order.changed).is_some_and(|at| at.since_epoch() < before);
-        was_flushed && self.records.is_empty() && !has_earlier_order || has_evicted && !has_ledger
+        // In a cluster, the registration may be on another server, and each name has a ledger of its own.
+        let registration = match self.registration {
+            Some(it) if !self.losses.is_sharded && self.clock.saturating_sub(it.age) < before => {
+                Some(it)
+            }
+            _ => None,
+        };
+        let has_earlier_key = !self.records.is_empty()
+            || self
+                .order
+                .changed
+                .is_some_and(|at| at.since_epoch() < before)
+            || registration.is_some();
+        let has_ledger = !self.losses.is_sharded && self.records.iter().any(|it| it.is_in_ledger)
+            || registration.is_some_and(|it| it.is_in_ledger);
+
+        self.losses.was_flushed && !has_earlier_key || self.losses.has_evicted && !has_ledger
     }
 
     /// Returns the latest of the node's records that `order` leaves valid.
@@ -439,6 +466,7 @@ mod tests {
                 is_called: false,
                 order,
                 losses: Losses::default(),
+                registration: None,
             };
             if query.needs_losses(&reading) {
                 reading.losses = *losses;
@@ -489,6 +517,39 @@ mod tests {
         ] {
             let pays = pays(900, false, Order::default(), &[(losses, records)]);
             assert_eq!(pays, expected, "{losses:?} {records:?}");
+        }
+    }
+
+    #[test]
+    fn a_registration_from_before_the_time_shows_what_a_node_cannot_have_dropped() {
+        let flushed_shard = Losses {
+            is_sharded: true,
+            ..FLUSHED
+        };
+        for (losses, age, is_in_ledger, expected) in [
+            (FLUSHED, 1_201, false, false),
+            (FLUSHED, 1_200, false, true),
+            (flushed_shard, DAY, false, true),
+            (EVICTED, DAY, true, false),
+            (EVICTED, DAY, false, true),
+            (EVICTED, 1_200, true, true),
+            (SHARD, DAY, true, true),
+        ] {
+            let age = Duration::from_secs(age);
+            let reading = Reading {
+                clock: Duration::from_secs(night(10).time + 900),
+                uptime: Uptime::Unbroken,
+                records: Vec::new(),
+                is_called: false,
+                order: Order::default(),
+                losses,
+                registration: Some(Witness { age, is_in_ledger }),
+            };
+            assert_eq!(
+                reading.may_have_dropped_record(night(10)),
+                expected,
+                "{reading:?}"
+            );
         }
     }
 

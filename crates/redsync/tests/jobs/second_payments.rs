@@ -150,3 +150,42 @@ async fn a_remembered_payment_is_not_said_to_have_fallen_into_a_pause() {
         "{after:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_old_flush_puts_only_the_first_night_of_a_late_payment_in_doubt() {
+    let world = World::new();
+    world.flush().await;
+
+    let mut nights = Vec::new();
+    for day in 1..4 {
+        world.at(day, 3).await;
+        nights.push(pays(&world.payment(NIGHTLY)).await.is_ok());
+    }
+
+    assert_eq!(nights, [false, true, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_registration_after_the_flush_proves_nothing_even_if_its_clock_is_behind() {
+    let world = World::new();
+    world.at(0, 2).await;
+    pays(&world.payment(NIGHTLY)).await.unwrap();
+    world.flush().await;
+
+    world.at(0, 3).await;
+    let behind = world.calendar.ahead_by(-2 * 3_600_000).client(&world.nodes);
+    let listing = behind.once_at("job", "TZ=UTC 30 2 * * *");
+    let stop = tokio::time::sleep(secs(10));
+    listing
+        .repeat(stop, async |_| Ok::<_, String>(()))
+        .await
+        .unwrap();
+    assert!(world.state().await.is_some());
+
+    assert!(
+        pays(&world.payment(NIGHTLY))
+            .await
+            .unwrap_err()
+            .is_in_doubt()
+    );
+}

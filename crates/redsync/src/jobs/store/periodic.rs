@@ -287,6 +287,7 @@ async fn read(node: &dyn Node, job: &LockName, period: Period) -> Result<Reading
         is_called: calls.holder.is_some(),
         order: Order::default(),
         losses: Losses::default(),
+        registration: None,
     })
 }
 

@@ -13,8 +13,8 @@ use crate::admin::inspect::Inspection;
 use crate::error::{Error, Operation};
 use crate::node::{Holder, Node, NodeFault, Uptime};
 use crate::protocol::{
-    Entry, Expiry, JobQuery, LockName, Losses, Order, QuarantineMode, QuarantineRule, Reading,
-    RecordedRun, RunRecord, ScheduledRuns, ScheduledTime, token_id,
+    Entry, EntryKind, Expiry, JobQuery, LockName, Losses, Order, QuarantineMode, QuarantineRule,
+    Reading, RecordedRun, RunRecord, ScheduledRuns, ScheduledTime, Witness, token_id,
 };
 
 /// Answers the `query` of a call for `time`, on one node. `rule` says how the job's lock treats a server that has lost
@@ -47,10 +47,15 @@ pub(crate) async fn query(
         is_called: false,
         order: order.order,
         losses: Losses::default(),
+        registration: None,
     };
     // Tests turn the restart guard off, empty their server, and expect the job to run again.
     if rule.mode() != QuarantineMode::Off && query.needs_losses(&reading) {
         reading.losses = stored.losses(node).await?;
+    }
+    // SAFETY RULE (protocol §12): read the registration after the records. A flush in between then takes it too.
+    if reading.losses.has_dropped_keys() {
+        reading.registration = read_registration(node, store).await;
     }
 
     let promoted = node.server_run().and_then(|run| run.since_promotion);
@@ -59,6 +64,16 @@ pub(crate) async fn query(
         order,
         // The date of a promotion may be far too late.
         advisory_uptime: promoted.map_or(Uptime::Unbroken, Uptime::AtLeast),
+    })
+}
+
+/// Returns `None` also if the registration cannot be read, which leaves the node in doubt.
+async fn read_registration(node: &dyn Node, store: &JobStore) -> Option<Witness> {
+    let name = store.entry_name(EntryKind::Registration).ok()?;
+    let look = node.inspect(&name).await.ok()?;
+    Some(Witness {
+        is_in_ledger: look.is_in_ledger,
+        age: Entry::parse(look.holder?)?.age()?,
     })
 }
 
