@@ -65,6 +65,13 @@ pub enum Status {
     Unknown,
 }
 
+impl Status {
+    /// Returns true if the time has run, and is not known to have failed.
+    pub const fn is_success(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Recorded)
+    }
+}
+
 /// Why a call does not run the job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Obstacle {
@@ -588,6 +595,7 @@ impl Timeline {
     ///
     /// | the machine knows | the registration names | `time` is then |
     /// | --- | --- | --- |
+    /// | that the next time is called off | `time` | unknown |
     /// | that it has succeeded | `time` | recorded |
     /// | that it has started at most once, or was called off | `time` | unknown |
     /// | that an earlier schedule's run has not succeeded | `time` | unknown |
@@ -602,7 +610,12 @@ impl Timeline {
         due: u64,
     ) -> Option<Registration> {
         let runs = &self.runs;
-        let registered = self.status_of_lost_run(time);
+        // A success must not make the list promise a next run that this machine will leave out.
+        let has_lost_order = self.has_lost_order_after(time);
+        let registered = match self.status_of_lost_run(time) {
+            Some(Status::Recorded) if has_lost_order => None,
+            registered => registered,
+        };
         let do_nodes_know = self.status_of_attempt(time).is_some()
             || self.order.retries(time)
             || registered == Some(Status::Recorded);
@@ -619,7 +632,8 @@ impl Timeline {
             .local
             .run
             .is_some_and(|run| run.began.as_secs() >= time.time);
-        if matches!(seen, Some(Status::Succeeded | Status::Recorded)) || has_run && !at_most_once {
+        let has_succeeded = seen.is_some_and(Status::is_success) || has_run && !at_most_once;
+        if has_succeeded && !has_lost_order {
             return register(time, Some(LostRuns::Succeeded));
         }
         // Only a success is better than what the nodes have in these cases.
@@ -649,6 +663,12 @@ impl Timeline {
         } else {
             None
         }
+    }
+
+    /// Returns true if only the machine remembers a pause or a skip of the time after `time`, and no operator has
+    /// given an order since.
+    fn has_lost_order_after(&self, time: ScheduledTime) -> bool {
+        self.order.end() > Some(time.until) && self.order.called_off_at() > self.stored.changed
     }
 
     /// Returns true if the machine knows that `time` was to run, and the nodes no longer expect it.

@@ -346,7 +346,11 @@ impl RepeatLoop {
             // reappear if the record were lost, and the loop would run the time again.
             round.close(snapshot.stored.order.retried());
         }
-        (round.seen, round.is_start) = (Some(status), false);
+        // A lost pause makes even a success unknown to the nodes. After the next order, the loop reports it again.
+        if status != Status::Unknown || !round.seen.is_some_and(Status::is_success) {
+            round.seen = Some(status);
+        }
+        round.is_start = false;
         Ok(must_call)
     }
 

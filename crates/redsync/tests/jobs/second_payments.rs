@@ -189,3 +189,35 @@ async fn a_registration_after_the_flush_proves_nothing_even_if_its_clock_is_behi
             .is_in_doubt()
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_loop_lists_a_lost_pause_or_skip_as_unknown_until_the_next_order() {
+    for pauses in [true, false] {
+        let world = World::new();
+        let (job, client) = (world.payment(NIGHTLY), &world.client);
+        let operating = async {
+            world.at(0, 3).await;
+            if pauses {
+                client
+                    .pause_job("job", secs(7 * DAY))
+                    .await
+                    .unwrap()
+                    .unwrap();
+            } else {
+                client.skip_job("job").await.unwrap().unwrap();
+            }
+            world.at(0, 4).await;
+
+            world.flush().await;
+            world.at(0, 5).await;
+            assert_eq!(world.state().await, Some(JobState::Unknown));
+
+            client.resume_job("job").await.unwrap();
+            world.at(0, 6).await;
+            assert_eq!(world.state().await, Some(JobState::Ok));
+        };
+        job.repeat(operating, async |_| Ok::<_, String>(()))
+            .await
+            .unwrap();
+    }
+}
