@@ -382,6 +382,7 @@ impl<'a> Controlled<'a> {
         }
 
         self.periodic = ListedRuns::in_listing(&listing, name, since);
+        self.periodic.read_calls(self.redsync, name).await?;
         if !self.periodic.records.is_empty() {
             *runs = StoredRuns {
                 now: runs.now,

@@ -2,9 +2,10 @@
 
 use redsync::inspect::{JobState, SkipReason};
 use redsync::{Error, Once, Redsync};
-use redsync_testkit::secs;
+use redsync_testkit::{RedisServer, secs};
 
 use crate::support::calendar::{Calendar, flush};
+use crate::support::connect_to;
 use crate::support::jobs::Memory;
 use crate::support::scripted::Scripted;
 
@@ -220,4 +221,21 @@ async fn a_loop_lists_a_lost_pause_or_skip_as_unknown_until_the_next_order() {
             .await
             .unwrap();
     }
+}
+
+#[tokio::test]
+async fn an_order_knows_that_a_job_with_a_period_is_called_often() {
+    let server = RedisServer::start();
+    let client = connect_to(&server).await;
+    // The record of a run that began 18 hours ago.
+    pays(&client.once("job", secs(DAY))).await.unwrap();
+    let is_record = |key: &String| key.starts_with("job:done:86400:");
+    let record = server.keys().into_iter().find(is_record).unwrap();
+    server.command(&["EXPIRE", &record, &(5 * DAY - 18 * HOUR).to_string()]);
+    assert!(client.resume_job("job").await.unwrap().is_due);
+
+    server.command(&["SET", "job:done:86400:called", "@callers", "EX", "3600"]);
+
+    assert!(!client.resume_job("job").await.unwrap().is_due);
+    assert!(client.once("job", secs(DAY)).is_done().await.unwrap());
 }

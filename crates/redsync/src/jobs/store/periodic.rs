@@ -17,6 +17,7 @@ use crate::protocol::{
     Cycle, Expiry, LocalRecord, LockName, Losses, Order, PastRun, Period, QuarantineRule, Reading,
     RecordedRun, RunRecord, Token, token_id,
 };
+use crate::redsync::Redsync;
 use crate::sync::join_all;
 
 /// The query of a call, for one node.
@@ -219,17 +220,29 @@ impl ListedRuns {
     pub(crate) fn in_listing(listing: &Listing, job: &LockName, since: u64) -> Self {
         let mut runs = Self::default();
         for lock in &listing.locks {
-            match Period::job_of(&lock.name) {
-                Some((name, period, true)) if name == job.as_str() => {
-                    let is_recent = |it: &&Holder| it.since().is_none_or(|it| it > since);
-                    let holders = lock.holders.iter().filter(is_recent);
-                    runs.records.extend(holders.map(|it| (period, it.clone())));
-                }
-                Some((name, _, false)) if name == job.as_str() => runs.is_called = true,
-                _ => {}
+            if let Some((name, period, true)) = Period::job_of(&lock.name)
+                && name == job.as_str()
+            {
+                let is_recent = |it: &&Holder| it.since().is_none_or(|it| it > since);
+                let holders = lock.holders.iter().filter(is_recent);
+                runs.records.extend(holders.map(|it| (period, it.clone())));
             }
         }
         runs
+    }
+
+    /// Reads the call record of `job`. No listing shows that, because its token is not one that redsync has drawn.
+    pub(crate) async fn read_calls(
+        &mut self,
+        redsync: &Redsync,
+        job: &LockName,
+    ) -> Result<(), Error> {
+        if let Some(period) = self.period() {
+            let calls = redsync.inspect(&period.call_of(job)?).await?;
+            let mut answers = calls.nodes().iter().flat_map(|node| &node.answer);
+            self.is_called = answers.any(Option::is_some);
+        }
+        Ok(())
     }
 
     /// Returns the longest period that the job has a record for.
