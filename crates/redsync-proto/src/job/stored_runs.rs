@@ -77,6 +77,16 @@ impl StoredRuns {
         })
     }
 
+    /// Drops the tombstone of a job that is off the list, so that its last attempt gives its schedule again. Returns
+    /// true if it had one.
+    pub fn recall(&mut self) -> bool {
+        let is_forgotten = self.is_forgotten();
+        if is_forgotten {
+            self.registration = None;
+        }
+        is_forgotten
+    }
+
     /// Returns the text of the job's current schedule, and the name of its callers' time zone.
     pub fn schedule(&self) -> Option<(&str, Option<String>)> {
         let baseline = self.baseline()?.scheduled;

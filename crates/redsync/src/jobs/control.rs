@@ -322,6 +322,8 @@ struct Controlled<'a> {
     local: LocalStore,
     /// The part of the local record that counts.
     remembered: LocalRecord,
+    /// True if the job is off the list. It keeps its schedule, because its records and its order still count.
+    is_forgotten: bool,
 }
 
 /// What the scan for a job with a period has shown, besides its records.
@@ -339,6 +341,7 @@ impl<'a> Controlled<'a> {
         // Orders go by the nodes' clock.
         snapshot.runs.now = snapshot.clock;
         Self {
+            is_forgotten: snapshot.runs.recall(),
             redsync,
             store,
             snapshot,
@@ -354,7 +357,9 @@ impl<'a> Controlled<'a> {
     async fn scan_for_period(&mut self) -> Result<(), Error> {
         let (runs, name) = (&mut self.snapshot.runs, &self.store.job);
         let since = match runs.baseline() {
-            Some(last) if runs.now.as_secs() < last.scheduled.until => return Ok(()),
+            Some(last) if !self.is_forgotten && runs.now.as_secs() < last.scheduled.until => {
+                return Ok(());
+            }
             Some(last) => last.holder.since().unwrap_or(0),
             None => 0,
         };
@@ -411,7 +416,7 @@ impl<'a> Controlled<'a> {
 
     /// A long pause outlasts the records of a job with a period, so the order counts too.
     fn is_known(&self) -> bool {
-        self.snapshot.runs.baseline().is_some()
+        self.snapshot.runs.baseline().is_some() && !self.is_forgotten
             || !self.periodic.records.is_empty()
             || self.snapshot.stored.order.proves_job()
     }
@@ -486,9 +491,9 @@ impl Controlled<'_> {
     async fn skip(mut self) -> Answer {
         let timeline = self.timeline();
         let time = match timeline.time_to_skip() {
-            Some(time) => time,
-            None if self.periodic.records.is_empty() => return Ok(Err(self.unknown())),
-            None => return Ok(Err(OrderRefusal::NoSchedule)),
+            Some(time) if self.is_known() => time,
+            _ if self.periodic.records.is_empty() => return Ok(Err(self.unknown())),
+            _ => return Ok(Err(OrderRefusal::NoSchedule)),
         };
 
         let order = &mut self.snapshot.stored.order;
@@ -573,13 +578,7 @@ impl Controlled<'_> {
         self.keep_listed(end + gap.as_secs()).await;
 
         let paused_until = timeline.order().paused_until(now);
-        let next = match timeline.next_run() {
-            Some(next) => Some(Duration::from_secs(next)),
-            None if self.is_known() => {
-                Some(self.periodic.cycle(order, self.remembered, now).next_run())
-            }
-            None => None,
-        };
+        let next = self.next_run();
         Ok(Ordered {
             scheduled: scheduled.map(Duration::from_secs),
             paused_until,
@@ -591,6 +590,24 @@ impl Controlled<'_> {
         })
     }
 
+    /// Returns when the job runs next. `None` if the nodes know neither its schedule nor its period.
+    fn next_run(&self) -> Option<Duration> {
+        if let Some(next) = self.timeline().next_run() {
+            return Some(Duration::from_secs(next));
+        }
+        // Only a job with a schedule can be taken off the list.
+        let has_lost_schedule = self.is_forgotten && self.periodic.records.is_empty();
+        if has_lost_schedule || !self.is_known() {
+            return None;
+        }
+        let (order, clock) = (self.snapshot.stored.order, self.snapshot.clock);
+        Some(
+            self.periodic
+                .cycle(order, self.remembered, clock)
+                .next_run(),
+        )
+    }
+
     /// Keeps the job on the list `until` then. Its entries would expire 30 days after the first time that is called
     /// off.
     async fn keep_listed(&self, until: u64) {
@@ -599,7 +616,7 @@ impl Controlled<'_> {
             return;
         };
         let after = baseline.scheduled;
-        if self.snapshot.stored.order.end() <= Some(after.until) {
+        if self.snapshot.stored.order.end() <= Some(after.until) || self.is_forgotten {
             return;
         }
 

@@ -1,10 +1,10 @@
 //! Edits, flushes and orders that must lead to no second payment, and to no false statement that invites one.
 
-use redsync::inspect::{JobState, SkipReason};
+use redsync::inspect::{JobState, RunStatus, SkipReason};
 use redsync::{Error, Once, Redsync};
 use redsync_testkit::{RedisServer, secs};
 
-use crate::support::calendar::{Calendar, flush};
+use crate::support::calendar::{Calendar, START, flush};
 use crate::support::connect_to;
 use crate::support::jobs::Memory;
 use crate::support::scripted::Scripted;
@@ -238,4 +238,63 @@ async fn an_order_knows_that_a_job_with_a_period_is_called_often() {
 
     assert!(!client.resume_job("job").await.unwrap().is_due);
     assert!(client.once("job", secs(DAY)).is_done().await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn orders_use_the_schedule_of_a_forgotten_job_and_leave_it_off_the_list() {
+    let world = World::new();
+    let (job, client) = (world.payment(NIGHTLY), &world.client);
+    world.at(0, 2).await;
+    job.run(async { Err::<(), _>(()) }).await.unwrap();
+    client.pause_job("job", secs(HOUR)).await.unwrap().unwrap();
+    world.at(0, 12).await;
+    client.forget_job("job").await.unwrap();
+
+    let paused = client.pause_job("job", secs(DAY)).await.unwrap().unwrap();
+    let retried = client.retry_job("job").await.unwrap().unwrap();
+
+    assert_eq!(paused.next, Some(secs(START + 2 * DAY + 2 * HOUR + 1_800)));
+    assert_eq!(world.state().await, None);
+    assert!(retried.is_due && pays(&job).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_finds_the_period_of_a_job_whose_schedule_was_forgotten() {
+    let world = World::new();
+    pays(&world.payment("@yearly")).await.unwrap();
+    world.client.forget_job("job").await.unwrap();
+    world.at(0, 2).await;
+    let job = world.client.once("job", secs(DAY));
+    pays(&job).await.unwrap();
+
+    world.client.retry_job("job").await.unwrap().unwrap();
+
+    assert!(pays(&job).await.unwrap());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_reason_for_a_skip_says_what_has_become_of_a_payment() {
+    let world = World::new();
+    let job = world.payment(NIGHTLY);
+    let status = async |job: &Once| job.last_run().await.unwrap().unwrap().status;
+    world.at(0, 2).await;
+    let working = async { Err::<(), _>(status(&job).await) };
+    assert_eq!(
+        job.run(working).await.unwrap(),
+        Some(Err(RunStatus::Running))
+    );
+
+    // Neither another holder of the lock nor the list hides the failure.
+    let other_holder = world.client.mutex("job").lock().await.unwrap();
+    world.client.forget_job("job").await.unwrap();
+    assert_eq!(status(&job).await, RunStatus::Failed);
+    other_holder.unlock().await.unwrap();
+
+    world.at(1, 2).await;
+    pays(&job).await.unwrap();
+    assert_eq!(status(&job).await, RunStatus::Succeeded);
+
+    let periodic = world.client.once("other", secs(DAY)).at_most_once();
+    pays(&periodic).await.unwrap();
+    assert_eq!(status(&periodic).await, RunStatus::Started);
 }
