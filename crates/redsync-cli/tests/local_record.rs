@@ -111,6 +111,33 @@ fn an_ordinary_job_runs_again_on_a_server_for_tests() {
 }
 
 #[test]
+fn on_loopback_a_pause_or_a_skip_outlasts_a_flush_unless_it_was_taken_back() {
+    let server = RedisServer::start();
+    for order in [&["--pause", "job", "--for", "7d"][..], &["--skip", "job"]] {
+        for (is_guarded, is_resumed, runs) in [
+            (true, false, ""),
+            (true, true, "ran\n"),
+            (false, false, "ran\n"),
+        ] {
+            let mut machine = Machine::with_nodes([&server]);
+            if is_guarded {
+                machine = machine.with_default_restart_guard();
+            }
+            server.command(&["FLUSHALL"]);
+            once(&machine, CADENCES[1], &[]).stdout_is("ran\n");
+            machine.redsync([&["jobs"], order].concat()).exits(0);
+            if is_resumed {
+                machine.redsync(["jobs", "--resume", "job"]).exits(0);
+            }
+
+            server.command(&["FLUSHALL"]);
+
+            once(&machine, CADENCES[1], &[]).stdout_is(runs);
+        }
+    }
+}
+
+#[test]
 fn a_copy_that_is_damaged_or_cannot_be_written_stops_no_job() {
     let server = RedisServer::start();
     let [damaged, unusable] = [(); 2].map(|()| Machine::with_nodes([&server]));

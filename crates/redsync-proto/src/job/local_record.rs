@@ -53,6 +53,22 @@ impl LocalRecord {
         Self { run, order }
     }
 
+    /// Returns only the pause that lasts beyond `now`, and the skip that was not taken back. `current` is the latest
+    /// scheduled time.
+    #[must_use]
+    pub fn orders_in_force(self, now: Duration, current: Option<ScheduledTime>) -> Self {
+        let mut order = self.order;
+        order
+            .pause
+            .take_if(|pause| pause.value.since_epoch() <= now);
+        // A resumption moves the skip to its own moment, which is no scheduled time.
+        if let Some(current) = current {
+            (order.skip)
+                .take_if(|skip| current.time < skip.value.time && skip.value.time < current.until);
+        }
+        Self { run: None, order }
+    }
+
     /// Returns eight little-endian numbers of 48 bits: four for the run, and four for the order.
     pub fn to_bytes(self) -> [u8; 48] {
         let millis = |timestamp| Timestamp::encode(Some(timestamp));

@@ -402,10 +402,14 @@ impl<'a> Controlled<'a> {
     /// machine may have missed a resumption.
     fn add_local_record(&mut self, local: LocalStore) {
         let (timeline, remembered) = (self.timeline(), local.load());
-        if local_record::counts(&self.store.engine, timeline.seems_at_most_once())
-            && !timeline.outdates(&remembered)
-        {
-            self.remembered = remembered;
+        if !timeline.outdates(&remembered) {
+            let (at_most_once, current) = (timeline.seems_at_most_once(), timeline.current());
+            self.remembered = local_record::part_that_counts(
+                remembered,
+                &self.store.engine,
+                at_most_once,
+                current,
+            );
         }
         self.local = local;
     }

@@ -2,9 +2,10 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::engine::Engine;
-use crate::protocol::{LocalRecord, QuarantineMode};
+use crate::protocol::{LocalRecord, QuarantineMode, ScheduledTime};
 
 /// Stores the 48 bytes of a job's local record, for [`Once::memory`](crate::Once::memory).
 /// [`JobFile`](crate::JobFile) keeps them in a file.
@@ -40,16 +41,34 @@ impl LocalStore {
     }
 }
 
-/// Returns true if a local record counts on these nodes. Tests empty their server and expect the job to run again,
-/// so on such a server it counts only for a job that runs `at_most_once`.
-pub(super) fn counts(engine: &Engine, at_most_once: bool) -> bool {
+/// Returns the part of a `local` record that counts on these nodes. `current` is the job's latest scheduled time.
+///
+/// Tests empty their server and expect the job to run again, unless it runs `at_most_once`. Such a server has no restart
+/// guard, or is on loopback. But so is that of a single machine, whose operator relies on a pause.
+pub(super) fn part_that_counts(
+    local: LocalRecord,
+    engine: &Engine,
+    at_most_once: bool,
+    current: Option<ScheduledTime>,
+) -> LocalRecord {
+    if at_most_once {
+        local
+    } else if engine.defaults.quarantine_mode == QuarantineMode::Off {
+        LocalRecord::default()
+    } else if is_on_loopback(engine) {
+        local.orders_in_force(Duration::from_micros(engine.clock.wall_micros()), current)
+    } else {
+        local
+    }
+}
+
+fn is_on_loopback(engine: &Engine) -> bool {
     let mut servers = engine
         .nodes
         .iter()
         .filter_map(|node| node.server_run())
         .peekable();
-    let is_on_loopback = servers.peek().is_some() && servers.all(|server| server.is_local);
-    at_most_once || !(is_on_loopback || engine.defaults.quarantine_mode == QuarantineMode::Off)
+    servers.peek().is_some() && servers.all(|server| server.is_local)
 }
 
 /// A local record that ends with its process.

@@ -425,9 +425,9 @@ impl Once {
     /// default, `Once::repeat` keeps one in the process, and other callers have none.
     ///
     /// A [retry](Redsync::retry_job) overrides a remembered run, and so does
-    /// [`run_if_unknown(true)`](Once::run_if_unknown). If the server is on loopback, or the restart
-    /// guard is off, the local record is used only with [`at_most_once`](Once::at_most_once). That
-    /// is because tests empty their server, and expect the job to run again.
+    /// [`run_if_unknown(true)`](Once::run_if_unknown). Tests empty their server, and expect the
+    /// job to run again. So without [`at_most_once`](Once::at_most_once), only a pause or a skip that is in force
+    /// counts if the server is on loopback, and nothing does if the restart guard is off.
     pub fn memory(self, memory: impl JobMemory) -> Self {
         Self {
             local: LocalStore(Some(Arc::new(memory))),

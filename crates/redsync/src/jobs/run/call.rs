@@ -130,10 +130,13 @@ impl Call {
         snapshot.runs.registration = Box::pin(registering).await;
     }
 
-    pub(super) fn part_that_counts(&self, mut local: LocalRecord) -> LocalRecord {
-        if !local_record::counts(self.engine(), self.job.at_most_once) {
-            return LocalRecord::default();
-        }
+    pub(super) fn part_that_counts(&self, local: LocalRecord) -> LocalRecord {
+        let time = match self.run {
+            Run::Scheduled(time) => Some(time),
+            Run::Periodic(_) => None,
+        };
+        let mut local =
+            local_record::part_that_counts(local, self.engine(), self.job.at_most_once, time);
         if self.job.runs_if_unknown == Some(true) {
             local.run = None;
         }
