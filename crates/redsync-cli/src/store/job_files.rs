@@ -20,7 +20,7 @@ use redsync_proto::{LocalRecord, Order, Period, ScheduledTime};
 use crate::report::Report;
 use crate::show::time::now_in_millis;
 use crate::store::former_records::FormerRecord;
-use crate::store::local_store::LocalStore;
+use crate::store::local_store::{LocalStore, Scope};
 use crate::store::nodes::Client;
 
 /// The files of one job.
@@ -29,6 +29,8 @@ pub(crate) struct JobFiles {
     run: PathBuf,
     order: PathBuf,
     cadence: Cadence,
+    /// False if the run is neither read nor stored.
+    keeps_run: bool,
     former: Option<Arc<FormerRecord>>,
     /// What the last load has returned. A part that is still the same is not written, because another call may have
     /// changed it since.
@@ -47,9 +49,9 @@ pub(crate) enum Cadence {
 }
 
 impl JobFiles {
-    /// Returns `None` if the nodes are on this machine anyway, or if the user has no directory.
+    /// Returns `None` if the nodes are files that outlast a reboot, or if the user has no directory.
     pub(crate) fn open(client: &Client, job: &str, cadence: Cadence) -> Option<Self> {
-        if client.is_local() {
+        if client.is_local() && client.store_scope() != Some(Scope::Machine) {
             return None;
         }
         let directory = LocalStore::directory_for_jobs()?;
@@ -72,9 +74,24 @@ impl JobFiles {
             run: path(&period.to_string()),
             order: path("order"),
             cadence,
+            keeps_run: true,
             former: FormerRecord::open(&directory, client, job, period).map(Arc::new),
             loaded: Arc::default(),
             error: Arc::default(),
+        })
+    }
+
+    /// Returns the files for a call. A job in the machine's store may rely on running again after each reboot, unless it
+    /// runs `at_most_once`.
+    pub(crate) fn for_call(
+        client: &Client,
+        job: &str,
+        cadence: Cadence,
+        at_most_once: bool,
+    ) -> Option<Self> {
+        Some(Self {
+            keeps_run: at_most_once || !client.is_local(),
+            ..Self::open(client, job, cadence)?
         })
     }
 
@@ -108,7 +125,7 @@ impl JobFiles {
     }
 
     /// Returns each file with the part of `record` that it stores.
-    fn parts(&self, record: LocalRecord) -> [(&Path, LocalRecord); 2] {
+    fn parts(&self, record: LocalRecord) -> impl Iterator<Item = (&Path, LocalRecord)> {
         let run = LocalRecord {
             order: Order::default(),
             ..record
@@ -117,7 +134,8 @@ impl JobFiles {
             run: None,
             ..record
         };
-        [(&self.run, run), (&self.order, order)]
+        let run = self.keeps_run.then_some((self.run.as_path(), run));
+        run.into_iter().chain([(self.order.as_path(), order)])
     }
 
     /// Stores `part`, which has changed. An empty part has no file.
@@ -170,7 +188,11 @@ impl JobMemory for JobFiles {
     fn load(&self) -> [u8; 48] {
         let read = |path| LocalRecord::from_bytes(JobFile::new(path).load());
         let mut record = LocalRecord {
-            run: read(&self.run).run,
+            run: if self.keeps_run {
+                read(&self.run).run
+            } else {
+                None
+            },
             order: read(&self.order).order,
         };
         if let Some(former) = &self.former {
@@ -183,7 +205,7 @@ impl JobMemory for JobFiles {
     fn store(&self, bytes: [u8; 48]) {
         let record = LocalRecord::from_bytes(bytes);
         let loaded = *self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        for ((path, part), (_, before)) in self.parts(record).into_iter().zip(self.parts(loaded)) {
+        for ((path, part), (_, before)) in self.parts(record).zip(self.parts(loaded)) {
             if part != before {
                 self.keep_error(self.replace(path, part));
             }
