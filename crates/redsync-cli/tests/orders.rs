@@ -331,3 +331,28 @@ fn a_refused_order_names_the_key_that_holds_other_data() {
         refused.stderr_has(&format!("\"{key}\" is already used for other data"));
     }
 }
+
+#[test]
+fn without_nodes_a_retry_or_a_resumption_of_an_unknown_job_is_refused_and_stores_nothing() {
+    let machine = Machine::new();
+    let order = |order, name| {
+        finish(
+            machine
+                .command(["jobs", order, name])
+                .env_remove("REDSYNC_NODES_FILE"),
+        )
+    };
+    once(&machine, &[], "known", "false").exits(1);
+
+    for action in ["--retry", "--resume"] {
+        order(action, "known").exits(0);
+        let refused = order(action, "pay");
+
+        refused.exits(1);
+        refused.stderr_has("there is no job \"pay\"");
+    }
+    machine
+        .redsync(["status", "--exit-code", "pay:done:order"])
+        .exits(1);
+    machine.redsync(["jobs", "--resume", "pay"]).exits(0);
+}

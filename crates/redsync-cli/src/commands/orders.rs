@@ -14,7 +14,9 @@ use crate::exit::Exit;
 use crate::report::{Failure, Report};
 use crate::show::time::{moment, now_in_millis};
 use crate::store::job_files::{Cadence, JobFiles};
+use crate::store::local_store::Scope;
 use crate::store::nodes::Client;
+use crate::store::nodes_file::NodesFile;
 
 /// Returns the action that `args` ask for, with the name of its job.
 pub(super) fn action_in(args: &JobsArgs) -> Option<(Action, &str)> {
@@ -55,7 +57,12 @@ pub(super) async fn order(
 ) -> Result<Exit, Failure> {
     let files = JobFiles::open(client, name, Cadence::Unknown);
     let memory = files.clone().map(|it| Arc::new(it) as Arc<dyn JobMemory>);
-    let ordered = client.redsync.control_job(name, action, memory).await?;
+    // This user's store is never flushed. If it lacks the job, this shell probably lacks the job's nodes.
+    let may_lose_jobs = client.store_scope() != Some(Scope::User) || NodesFile::is_turned_off();
+    let ordered = client
+        .redsync
+        .control_job(name, action, memory, may_lose_jobs)
+        .await?;
     let ordered = ordered.map_err(|refusal| explain(refusal, client, name))?;
     if let Some(files) = files {
         files.finish(report);

@@ -127,7 +127,8 @@ impl Redsync {
         &self,
         name: impl AsRef<str>,
     ) -> Result<Result<Ordered, OrderRefusal>, Error> {
-        self.control_job(name.as_ref(), Action::Retry, None).await
+        self.control_job(name.as_ref(), Action::Retry, None, true)
+            .await
     }
 
     /// Skips the run of the job `name` that is due or in progress, or else its next run.
@@ -146,7 +147,8 @@ impl Redsync {
         &self,
         name: impl AsRef<str>,
     ) -> Result<Result<Ordered, OrderRefusal>, Error> {
-        self.control_job(name.as_ref(), Action::Skip, None).await
+        self.control_job(name.as_ref(), Action::Skip, None, true)
+            .await
     }
 
     /// Pauses the job `name` for `length`, which must be from 1 s to 1,000 days.
@@ -167,7 +169,7 @@ impl Redsync {
         name: impl AsRef<str>,
         length: Duration,
     ) -> Result<Result<Ordered, OrderRefusal>, Error> {
-        self.control_job(name.as_ref(), Action::Pause(length), None)
+        self.control_job(name.as_ref(), Action::Pause(length), None, true)
             .await
     }
 
@@ -184,18 +186,20 @@ impl Redsync {
     ///
     /// As [`retry_job`](Self::retry_job).
     pub async fn resume_job(&self, name: impl AsRef<str>) -> Result<Ordered, Error> {
-        let resuming = self.control_job(name.as_ref(), Action::Resume, None);
+        let resuming = self.control_job(name.as_ref(), Action::Resume, None, true);
         let invalid = InvalidOption::new("name", "it is a pattern, and names no job");
         resuming.await?.map_err(|_| invalid.into())
     }
 
-    /// Performs `action` for the `redsync` command. `memory` has this machine's local record of the job.
+    /// Performs `action` for the `redsync` command. `memory` has this machine's local record of the job. If the
+    /// nodes `may_lose_jobs`, they also take a retry or a resumption for a job that they do not know.
     #[doc(hidden)]
     pub async fn control_job(
         &self,
         name: &str,
         action: Action,
         memory: Option<Arc<dyn JobMemory>>,
+        may_lose_jobs: bool,
     ) -> Result<Result<Ordered, OrderRefusal>, Error> {
         if let Action::Pause(length) = action
             && (length.as_secs() == 0 || length > LONGEST)
@@ -218,6 +222,9 @@ impl Redsync {
         let mut job = Controlled::new(self, store, snapshot);
         job.scan_for_period().await?;
         job.add_local_record(LocalStore(memory));
+        if !may_lose_jobs && job.next_run().is_none() {
+            return Ok(Err(job.unknown()));
+        }
         match action {
             Action::Retry => job.retry(&records).await,
             Action::Skip => job.skip().await,
