@@ -76,7 +76,7 @@ pub struct Witness {
 pub struct Losses {
     /// True if any of its databases has been flushed.
     pub was_flushed: bool,
-    /// True if it has evicted keys under a policy that can evict its ledger too.
+    /// True if it has evicted keys, and the client keeps no ledger there, or the policy can evict that too.
     pub has_evicted: bool,
     /// True if it is a member of a cluster, where each name has a ledger of its own.
     pub is_sharded: bool,

@@ -35,6 +35,7 @@ mod fencing {
 }
 
 mod jobs {
+    mod evictions;
     mod histories;
     mod outcomes;
     mod simulation;

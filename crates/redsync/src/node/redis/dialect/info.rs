@@ -172,10 +172,14 @@ pub(crate) fn was_flushed(commandstats: &str) -> bool {
     command_counts(commandstats).is_some_and(|counts| counts.flushes > 0)
 }
 
-/// Returns true if the server has evicted keys, and its policy does not spare those without a TTL.
-pub(crate) fn has_evicted_any_key(stats: &str, memory: &str) -> bool {
+/// Returns true if the section `stats` counts an eviction.
+pub(crate) fn has_evicted(stats: &str) -> bool {
     field(stats, "evicted_keys").is_some_and(|count| count != "0")
-        && field(memory, "maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys-"))
+}
+
+/// Returns true if the server's policy does not spare the keys without a TTL.
+pub(crate) fn may_evict_any_key(memory: &str) -> bool {
+    field(memory, "maxmemory_policy").is_some_and(|policy| policy.starts_with("allkeys-"))
 }
 
 /// Returns true if the server has started from an append-only file that had data.

@@ -24,9 +24,12 @@ pub(crate) async fn losses(route: &Route, name: &LockName) -> Result<Losses, Nod
     };
     let (commands, stats, memory) =
         tokio::join!(read("commandstats"), read("stats"), read("memory"));
+    let ledger = route.ledger(name).await?;
+    let has_ledger = ledger.works() || ledger.is_kept();
+    let is_ledger_safe = has_ledger && !info::may_evict_any_key(&memory?);
     Ok(Losses {
         was_flushed: info::was_flushed(&commands?),
-        has_evicted: info::has_evicted_any_key(&stats?, &memory?),
+        has_evicted: info::has_evicted(&stats?) && !is_ledger_safe,
         is_sharded: route.cluster().is_some(),
     })
 }
