@@ -1,45 +1,57 @@
 //! Holds what redsync says about a job against what it then does, in seeded histories on paused time.
 //!
 //! Two machines call the job with `run`, two with `repeat`, or all four take part. Runs fail and crash, new containers
-//! call late, the schedule is edited, the nodes lose their data, and an operator gives orders, also in the middle of a run. Each
-//! step begins with the job's state and ends with a check of all that was said.
+//! call late, the schedule is edited, and the nodes lose their data. An operator gives orders, also in the middle of a
+//! run, and takes the job off the list. Each step begins with the job's state and ends with a check of all that was said.
+//! `periods` does the same for a job with a period.
 //!
 //! `REDSYNC_JOB_STATEMENTS` sets the number of seeds, and `REDSYNC_SEED` the first one, which is 0 by default.
+
+mod machine;
+mod periods;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use redsync::inspect::{Job, JobState, next_times};
-use redsync::{Once, Ordered, Redsync};
+use redsync::inspect::{Job, JobState, SkipReason, next_times};
+use redsync::{Ordered, Redsync};
 use redsync_testkit::secs;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use self::machine::{Cadence, Machine, Start, WORK, Work};
 use crate::support::calendar::{Calendar, START, flush};
 use crate::support::jobs::{DueGauge, Memory};
-use crate::support::scripted::{Kind, Scripted};
+use crate::support::scripted::Scripted;
 
 /// Seeds whose histories have a rare order of edits, skips and flushes.
 const RARE_SEEDS: [u64; 6] = [369, 379, 439, 925, 1117, 1984];
 
 #[tokio::test(start_paused = true)]
 async fn what_is_said_about_a_job_is_what_it_does() {
+    check_seeds(&RARE_SEEDS, async |seed| {
+        let mut history = History::new(seed);
+        Box::pin(history.play()).await;
+        history.broken
+    })
+    .await;
+}
+
+/// Plays the usual seeds and the `rare` ones. `play` returns each rule that was broken, with the steps before.
+async fn check_seeds(rare: &[u64], play: impl AsyncFn(u64) -> Vec<(&'static str, String)>) {
     let number = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let first: u64 = number("REDSYNC_SEED", 0);
-    let seeds = (first..first + number("REDSYNC_JOB_STATEMENTS", 6)).chain(RARE_SEEDS);
+    let seeds = first..first + number("REDSYNC_JOB_STATEMENTS", 6);
 
     // For each rule: how often it was broken, and the first time.
     let mut broken: BTreeMap<&str, (usize, String)> = BTreeMap::new();
-    for seed in seeds {
-        let mut history = History::new(seed);
-        Box::pin(history.play()).await;
-        for (rule, steps) in history.broken {
+    for seed in seeds.chain(rare.iter().copied()) {
+        for (rule, steps) in play(seed).await {
             let example = format!("seed {seed}: {steps}");
             broken.entry(rule).or_insert((0, example)).0 += 1;
         }
@@ -61,6 +73,8 @@ struct History {
     work: Arc<Mutex<Work>>,
     facts: Facts,
     rng: StdRng,
+    /// Decides when the job is taken off the list. That would change the histories of the rare seeds.
+    forgetting: Option<StdRng>,
     steps: Vec<String>,
     broken: Vec<(&'static str, String)>,
 }
@@ -69,19 +83,6 @@ struct History {
 struct Service {
     task: JoinHandle<()>,
     gauge: DueGauge,
-}
-
-/// What the next runs do, and what the earlier ones have done.
-#[derive(Default)]
-struct Work {
-    succeeds: bool,
-    crashes_once: bool,
-    /// The scheduled time and the machine of each start.
-    starts: Vec<(u64, usize)>,
-    /// True if the last run has failed or crashed, and no operator has called it off since.
-    is_failing: bool,
-    /// True if a pause was given after the last run had ended.
-    is_silenced: bool,
 }
 
 /// What the operator has ordered, and what has happened to the nodes. Times are in seconds since 1970.
@@ -105,6 +106,12 @@ struct Facts {
     has_lost_skip: bool,
     /// True once the schedule was edited.
     was_edited: bool,
+    /// The number of starts when the job was taken off the list, until a deployment or a loss of data.
+    forgotten_at: Option<usize>,
+    /// The number of starts at the last retry.
+    retried_starts: usize,
+    /// The number of starts at the last retry or loss of data. Those runs no longer stand in the way of a later time.
+    void_starts: usize,
     /// What the list or an order has last named as the next run.
     next: Option<u64>,
 }
@@ -147,6 +154,7 @@ impl History {
             work: Arc::default(),
             facts: Facts::default(),
             rng: StdRng::seed_from_u64(seed),
+            forgetting: (!RARE_SEEDS.contains(&seed)).then(|| StdRng::seed_from_u64(!seed)),
             steps: Vec::new(),
             broken: Vec::new(),
         };
@@ -175,6 +183,14 @@ impl History {
                 _ => self.redeploy(step == 15).await,
             }
             self.check_state().await;
+            self.check_skip_reason().await;
+            if self
+                .forgetting
+                .as_mut()
+                .is_some_and(|rng| rng.random_ratio(1, 16))
+            {
+                self.forget().await;
+            }
         }
         self.loops.iter().for_each(|service| service.task.abort());
     }
@@ -199,6 +215,9 @@ impl History {
             _ => {}
         }
         self.check_starts(before);
+        if has_started {
+            self.check_skip_reason().await;
+        }
 
         if has_started && self.rng.random_ratio(1, 3) {
             let action = *[Action::Pause, Action::Retry]
@@ -244,7 +263,7 @@ impl History {
         if result.is_err() && !self.is_in_doubt() {
             self.breaks("a call was refused without a reason");
         }
-        if result.is_err() && self.job().await.is_none() {
+        if result.is_err() && self.job().await.is_none() && !self.is_forgotten() {
             self.breaks("a job whose call was refused is not listed");
         }
     }
@@ -253,10 +272,13 @@ impl History {
         let actions = [Action::Retry, Action::Skip, Action::Pause, Action::Resume];
         let action = *actions.choose(&mut self.rng).unwrap();
         let is_listed = self.job().await.is_some();
-        let before = self.starts();
+        let (before, was_forgotten) = (self.starts(), self.is_forgotten() && !is_listed);
         let Some(ordered) = self.order(action).await else {
             return;
         };
+        if was_forgotten && self.starts() == before && self.job().await.is_some() {
+            self.breaks("an order put a forgotten job back on the list");
+        }
 
         let is_retry = action == Action::Retry;
         if is_retry && ordered.next.is_some() && !ordered.is_due {
@@ -271,7 +293,8 @@ impl History {
         }
 
         let has_started = self.starts() > before;
-        let is_known = is_listed && self.current() > self.facts.hidden_until;
+        let is_known = (is_listed || was_forgotten && ordered.next.is_some())
+            && self.current() > self.facts.hidden_until;
         // A loop tries a time again only after a retry.
         let is_owed = is_retry || is_known && self.loops.is_empty() && !was_refused;
         if ordered.is_due && is_owed && !has_started {
@@ -279,6 +302,13 @@ impl History {
         }
         if !ordered.is_due && is_known && has_started {
             self.breaks("an order said not due, but it ran");
+        }
+    }
+
+    async fn forget(&mut self) {
+        if self.operator().forget_job("job").await.unwrap() {
+            self.facts.forgotten_at = Some(self.starts());
+            self.steps.push("forget".to_owned());
         }
     }
 
@@ -301,8 +331,9 @@ impl History {
             self.facts.restarted = self.now();
         }
 
-        let (now, skipped) = (self.now(), self.skipped());
+        let (now, skipped, starts) = (self.now(), self.skipped(), self.starts());
         let facts = &mut self.facts;
+        (facts.forgotten_at, facts.void_starts) = (None, starts);
         facts.hidden_until = (facts.hidden_until.max(now)).max(facts.paused_until.max(skipped));
         (facts.next, facts.has_lost_data, facts.has_lost_skip) = (None, true, true);
 
@@ -382,10 +413,40 @@ impl History {
         }
     }
 
+    /// Asks a machine why it would skip the job.
+    async fn check_skip_reason(&mut self) {
+        let (job, _links) = self.machine(0).start();
+        let Ok(Some(reason)) = job.skip_reason().await else {
+            return;
+        };
+        self.steps.push(format!("reason: {reason}"));
+
+        let work = self.work.lock().unwrap().clone();
+        if self.at_most_once && !work.has_succeeded && reason.to_string().contains("has run") {
+            self.breaks("a payment that has not succeeded is said to have run");
+        }
+
+        let own = work.starts[self.facts.retried_starts..].iter();
+        let has_paid = own
+            .clone()
+            .any(|it| it.machine == 0 && it.time == self.current());
+        let is_said_off = matches!(
+            reason,
+            SkipReason::Paused { .. } | SkipReason::CalledOff { .. }
+        );
+        if self.at_most_once && has_paid && is_said_off && self.facts.paused_until <= self.now() {
+            self.breaks("a payment that was made is said to be called off");
+        }
+    }
+
     /// Checks the starts since there were `before` of them.
     fn check_starts(&mut self, before: usize) {
         let starts = self.work.lock().unwrap().starts.clone();
-        for &(time, machine) in &starts[before..] {
+        for (index, &Start { time, machine, .. }) in starts.iter().enumerate().skip(before) {
+            if self.has_moved(&starts[..index], time) {
+                self.breaks("a payment started again under another schedule");
+            }
+
             let is_called_off = time < self.facts.paused_until || time == self.skipped();
             let was_current = |moment| (time..self.following(time)).contains(&moment);
             if is_called_off && !self.facts.retried.is_some_and(was_current) {
@@ -393,13 +454,15 @@ impl History {
             }
 
             let allowed = 1 + self.facts.retries.get(&time).unwrap_or(&0);
-            let of_time = starts.iter().filter(|start| start.0 == time);
+            let of_time = starts.iter().filter(|start| start.time == time);
             if self.at_most_once && of_time.clone().count() > allowed {
                 self.breaks("a payment started twice");
             }
             let allowed = allowed + self.facts.deployments.get(&time).unwrap_or(&0);
             // A loop that has crashed starts anew.
-            if machine >= 2 && of_time.filter(|start| start.1 == machine).count() > 2 * allowed {
+            if machine >= 2
+                && of_time.filter(|start| start.machine == machine).count() > 2 * allowed
+            {
                 self.breaks("a loop tried a time again");
             }
         }
@@ -435,11 +498,24 @@ impl History {
         let ordered = answer.ok()?;
 
         let (now, current, skipped) = (self.now(), self.current(), self.skipped());
+        if let Some(next) = ordered.next.map(|next| next.as_secs())
+            && self
+                .schedules
+                .iter()
+                .all(|it| following(it, next - 1) != next)
+            && !self.facts.was_edited
+            && !self.facts.has_lost_data
+        {
+            self.breaks("an order named a next time that the schedule does not have");
+        }
+
+        let starts = self.starts();
         let facts = &mut self.facts;
         match action {
             Action::Retry => {
                 *facts.retries.entry(current).or_default() += 1;
                 facts.retried = Some(now);
+                (facts.retried_starts, facts.void_starts) = (starts, starts);
             }
             Action::Skip => {
                 let time = ordered.scheduled.unwrap().as_secs();
@@ -533,6 +609,7 @@ impl History {
         if self.schedules == NIGHTLY {
             return;
         }
+        self.facts.forgotten_at = None;
         *self.facts.deployments.entry(self.current()).or_default() += 1;
         self.loops.drain(..).for_each(|it| it.task.abort());
 
@@ -554,7 +631,7 @@ impl History {
             index,
             calendar: self.calendar.clone(),
             nodes: self.nodes.clone(),
-            schedule: self.schedule,
+            cadence: Cadence::Schedule(self.schedule),
             at_most_once: self.at_most_once,
             memory: (self.has_memory || index < 2).then(|| self.memories[index].clone()),
             work: Arc::clone(&self.work),
@@ -577,7 +654,34 @@ impl History {
     fn is_in_doubt(&self) -> bool {
         let is_late = self.now() > self.current() + 300;
         let is_young = self.current() < self.facts.restarted + 301;
+        let starts = self.work.lock().unwrap().starts.clone();
         self.at_most_once && (is_young || is_late && self.facts.has_lost_data)
+            || self.is_close_to_last(&starts, self.current())
+    }
+
+    /// Returns true if a payment for `time` would repeat the last of the `earlier` ones.
+    fn has_moved(&self, earlier: &[Start], time: u64) -> bool {
+        earlier.len() > self.facts.void_starts && self.is_close_to_last(earlier, time)
+    }
+
+    /// Returns true if the last of the `earlier` payments was under another schedule, less than half an interval before
+    /// `time`.
+    fn is_close_to_last(&self, earlier: &[Start], time: u64) -> bool {
+        let interval = if self.schedules == NIGHTLY {
+            23 * 3_600
+        } else {
+            1_800
+        };
+        earlier.last().is_some_and(|last| {
+            let is_edited = last.cadence != Cadence::Schedule(self.schedule);
+            self.at_most_once
+                && is_edited
+                && (last.time + 1..last.time + interval / 2).contains(&time)
+        })
+    }
+
+    fn is_forgotten(&self) -> bool {
+        self.facts.forgotten_at == Some(self.starts())
     }
 
     fn now(&self) -> u64 {
@@ -600,69 +704,6 @@ impl History {
     }
 }
 
-struct Machine {
-    index: usize,
-    calendar: Calendar,
-    nodes: Vec<Scripted>,
-    schedule: &'static str,
-    at_most_once: bool,
-    memory: Option<Memory>,
-    work: Arc<Mutex<Work>>,
-    crash: Notify,
-}
-
-impl Machine {
-    /// Returns the job of a new process, and its links to the nodes.
-    fn start(&self) -> (Once, Vec<Scripted>) {
-        let link = |node: &Scripted| Scripted::around(node.clone(), self.calendar.clone());
-        let links: Vec<_> = self.nodes.iter().map(link).collect();
-        let mut job = self.calendar.client(&links).once_at("job", self.schedule);
-        if self.at_most_once {
-            job = job.at_most_once();
-        }
-        if let Some(memory) = &self.memory {
-            job = job.memory(memory.clone());
-        }
-        (job.expiry(secs(8)), links)
-    }
-
-    async fn work(&self, time: Duration) -> Result<(), &'static str> {
-        (self.work.lock().unwrap().starts).push((time.as_secs(), self.index));
-        sleep(WORK).await;
-
-        let (crashes, succeeds) = {
-            let mut work = self.work.lock().unwrap();
-            let crashes = std::mem::take(&mut work.crashes_once);
-            (work.is_failing, work.is_silenced) = (crashes || !work.succeeds, false);
-            (crashes, work.succeeds)
-        };
-        if crashes {
-            self.crash.notify_one();
-            pending::<()>().await;
-        }
-        if succeeds { Ok(()) } else { Err("it fails") }
-    }
-
-    /// Returns whether `process` has ended without an error, or `None` after a crash.
-    async fn unless_crashed(
-        &self,
-        links: &[Scripted],
-        process: impl Future<Output = Result<(), redsync::Error>>,
-    ) -> Option<bool> {
-        let mut process = Box::pin(process);
-        tokio::select! {
-            biased;
-            ended = &mut process => return Some(ended.is_ok()),
-            () = self.crash.notified() => {}
-        }
-        // A dead process releases nothing, so its lock must expire.
-        for link in links {
-            link.refuses_connection(&[Kind::Release]);
-        }
-        None
-    }
-}
-
 fn following(schedule: &str, moment: u64) -> u64 {
     next_times(schedule, secs(moment), 1).unwrap()[0]
         .0
@@ -682,8 +723,6 @@ const FREQUENT: [&str; 3] = [
     "TZ=UTC 10,40 * * * *",
     "TZ=Asia/Kathmandu */30 * * * *",
 ];
-
-const WORK: Duration = Duration::from_secs(4);
 
 /// The seconds in which two loops read an order, run the job, and read each other's outcome.
 const SETTLE: u64 = 150;
