@@ -105,7 +105,8 @@ pub enum JobState {
     Ok,
     /// An operator has paused the job.
     Paused,
-    /// The nodes have lost their data, and no machine knows whether the last time has succeeded. This ends with the
+    /// The nodes have lost their data, and no machine knows whether the last time has succeeded, or they have lost a
+    /// pause or a skip. A call that is refused as [in doubt](crate::Error::is_in_doubt) has the same effect. This ends with the
     /// next run, or when an operator retries, skips or pauses the job.
     Unknown,
 }

@@ -64,12 +64,12 @@ impl Once {
     ///   [`wait`](Once::wait) on the job limits that. The default `wait` of the client does not.
     /// * After `stop`, work that is already running still finishes.
     /// * When the loop starts, it catches up the latest scheduled time if that has not run, so a
-    ///   deployment loses no run. A job that has never run with this schedule waits for its next
-    ///   time.
+    ///   deployment loses no run. It does so even days later, and even if that is the job's first run.
+    ///   Only a job that the nodes do not know with this schedule waits for its next time.
     /// * If the loop starts after the nodes have lost their data, and has no
-    ///   [`memory`](Once::memory), it treats the job as new, and waits for the next time. A job
-    ///   that runs at most once always waits if the nodes have lost it, and is listed as
-    ///   [unknown](crate::inspect::JobState::Unknown).
+    ///   [`memory`](Once::memory), it treats the job as new. It waits for the next time, and lists
+    ///   the job as `ok` even if its last run has failed. A loop that remembers a job which runs at
+    ///   most once also waits, and lists it as [unknown](crate::inspect::JobState::Unknown).
     /// * Runs never overlap. If several times pass during a run, only the latest is caught up.
     /// * If the client's lock options include `max_hold`, that limit also applies to each run.
     ///
