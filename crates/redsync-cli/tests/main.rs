@@ -28,6 +28,7 @@ mod nodes_file;
 mod once;
 mod options_page;
 mod orders;
+mod pipes;
 mod prefix;
 mod refused_jobs;
 mod refused_places;
