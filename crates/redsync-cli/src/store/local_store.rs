@@ -109,6 +109,12 @@ impl LocalStore {
         Some(store.directory().to_owned())
     }
 
+    /// Returns where the directory of another `user` is by default. It may not exist.
+    pub(crate) fn default_directory_of(user: Uid) -> Option<PathBuf> {
+        let home = User::from_uid(user).ok()??.dir;
+        Some(StateHome::in_home(home).state.join("redsync"))
+    }
+
     /// Returns the file that says when servers were promoted.
     pub(crate) fn file_of_dates() -> Option<PathBuf> {
         Some(Self::user_directory()?.join("primaries"))

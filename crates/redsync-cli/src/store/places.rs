@@ -3,10 +3,15 @@
 //!
 //! An option cannot get lost, so a place that comes from an option, of this call or of an enclosing one, is not
 //! recorded.
+//!
+//! sudo changes the user as it drops the variables. So under sudo, the table of the user who called it counts for a
+//! lock that this user's own table lacks.
 
 use std::cell::Cell;
-use std::iter;
-use std::path::Path;
+use std::path::PathBuf;
+use std::{env, iter};
+
+use nix::unistd::Uid;
 
 use crate::cli::Global;
 use crate::store::inherited::Inherited;
@@ -35,6 +40,9 @@ pub(crate) struct Move {
     pub(crate) lost: Setting,
     /// False if the last time's name had another number, which may be a date, but also a port.
     pub(crate) is_certain: bool,
+    pub(crate) taken_by: Taker,
+    /// The file that remembers the last time.
+    pub(crate) file: PathBuf,
 }
 
 #[derive(Clone, Copy)]
@@ -43,22 +51,21 @@ pub(crate) enum Setting {
     Prefix,
 }
 
+/// Who took a lock the last time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Taker {
+    ThisUser,
+    SudoCaller,
+}
+
 impl Places {
-    /// Looks up the locks `names`. Finds nothing if the table cannot be used.
+    /// Looks up the locks `names`. Finds nothing if no table can be used.
     pub(crate) fn find(
         names: &[&str],
         client: &Client,
         settings: &Settings,
         given: &Global,
     ) -> Self {
-        let directory = match client.store() {
-            Some(_) => LocalStore::existing_user_directory(),
-            None => LocalStore::user_directory(),
-        };
-        let Some(table) = directory.and_then(|it| Table::open(it.join("last-places"))) else {
-            return Self::default();
-        };
-
         let is_user_store = client.store().is_some_and(|it| it.scope == Scope::User);
         let store = if is_user_store {
             DEFAULT
@@ -69,45 +76,58 @@ impl Places {
         let lacks_nodes = is_user_store && !NodesFile::is_turned_off();
         let has_node_option = !given.nodes.is_empty() || given.machine;
 
+        let table = own_table(client);
+        // A call that inherits its nodes has not lost them to sudo.
+        let caller = sudo_caller().filter(|_| !inherits_nodes);
+        let callers_table = caller.and_then(table_of);
+        let own = table.as_ref().map(|it| (it, Taker::ThisUser));
+        let callers = callers_table.as_ref().map(|it| (it, Taker::SudoCaller));
+        let both_tables = [own, callers];
+        // The caller's prefix in the caller's own store says nothing about this user's store.
+        let prefix_tables = if is_user_store {
+            [own, None]
+        } else {
+            both_tables
+        };
+
         let (mut entries, mut moves) = (Vec::new(), Vec::new());
         for name in names {
-            let moved = |key: &Key, lost| Move {
-                name: (*name).to_owned(),
-                lost,
-                is_certain: table.get(&key.own).is_some(),
-            };
-
             let key = Key::new("nodes", name);
-            let has_moved = key.last_place(&table).is_some_and(|last| last != store);
-            if has_moved && (inherits_nodes || lacks_nodes) {
-                moves.push(moved(&key, Setting::Nodes));
-            } else if !inherits_nodes && !has_node_option {
+            let last = key.last_time(both_tables);
+            let has_own_entry =
+                last.is_some_and(|it| it.is_certain && it.taken_by == Taker::ThisUser);
+            let would_hide_caller = caller.is_some() && is_user_store && !has_own_entry;
+            if let Some(last) = last
+                && last.place != store
+                && (inherits_nodes || lacks_nodes)
+            {
+                moves.push(last.to_move(name, Setting::Nodes));
+            } else if !inherits_nodes && !has_node_option && !would_hide_caller {
                 entries.push((key, store));
             }
 
             let key = Key::new(&format!("prefix {store}"), name);
-            let last = key.last_place(&table);
-            if last == Some(WITH_PREFIX) && settings.prefix.is_none() {
-                moves.push(moved(&key, Setting::Prefix));
+            let last = key.last_time(prefix_tables);
+            if let Some(last) = last
+                && last.place == WITH_PREFIX
+                && settings.prefix.is_none()
+            {
+                moves.push(last.to_move(name, Setting::Prefix));
             } else if !prefix::is_from_option(given) {
                 if !client.prefix.is_empty() {
                     entries.push((key, WITH_PREFIX));
-                } else if last.is_some() {
+                } else if last.is_some_and(|it| it.taken_by == Taker::ThisUser) {
                     entries.push((key, DEFAULT));
                 }
             }
         }
 
         Self {
-            table: Some(table),
+            table,
             entries: Cell::new(entries),
             moves,
             inherits_nodes,
         }
-    }
-
-    pub(crate) fn path(&self) -> Option<&Path> {
-        self.table.as_ref().map(Table::path)
     }
 
     /// Records them, the first time. Call this only once the nodes have answered, so that a trial with
@@ -120,6 +140,24 @@ impl Places {
             }
         }
     }
+}
+
+fn own_table(client: &Client) -> Option<Table<2>> {
+    let directory = match client.store() {
+        Some(_) => LocalStore::existing_user_directory(),
+        None => LocalStore::user_directory(),
+    };
+    Table::open(directory?.join(FILE))
+}
+
+fn table_of(user: Uid) -> Option<Table<2>> {
+    Table::of_other_user(LocalStore::default_directory_of(user)?.join(FILE), user)
+}
+
+/// Returns the user who has called sudo, if that is another than this one.
+fn sudo_caller() -> Option<Uid> {
+    let caller = env::var("SUDO_UID").ok()?.parse().ok()?;
+    Some(Uid::from_raw(caller)).filter(|caller| *caller != Uid::effective())
 }
 
 /// The keys under which the nodes or the prefix of a lock are recorded.
@@ -139,12 +177,46 @@ impl Key {
         }
     }
 
-    fn last_place(&self, table: &Table<2>) -> Option<u16> {
-        let place = table.get(&self.own);
-        let place = place.or_else(|| table.get(self.family.as_ref()?));
-        place.map(u16::from_le_bytes)
+    /// Returns the first entry that `tables` have for the name itself, or else for its family.
+    fn last_time<'a>(&self, tables: [Option<(&'a Table<2>, Taker)>; 2]) -> Option<LastTime<'a>> {
+        for key in iter::once(&self.own).chain(&self.family) {
+            for (table, taken_by) in tables.into_iter().flatten() {
+                if let Some(place) = table.get(key) {
+                    return Some(LastTime {
+                        place: u16::from_le_bytes(place),
+                        is_certain: *key == self.own,
+                        taken_by,
+                        table,
+                    });
+                }
+            }
+        }
+        None
     }
 }
+
+/// What a table remembers of a lock.
+#[derive(Clone, Copy)]
+struct LastTime<'a> {
+    place: u16,
+    is_certain: bool,
+    taken_by: Taker,
+    table: &'a Table<2>,
+}
+
+impl LastTime<'_> {
+    fn to_move(self, name: &str, lost: Setting) -> Move {
+        Move {
+            name: name.to_owned(),
+            lost,
+            is_certain: self.is_certain,
+            taken_by: self.taken_by,
+            file: self.table.path().to_owned(),
+        }
+    }
+}
+
+const FILE: &str = "last-places";
 
 /// The place that stands for this user's store, and for no prefix.
 const DEFAULT: u16 = 0;

@@ -2,10 +2,12 @@
 //! hashes in place of its keys, so no name, address or password. No call depends on it, so it reports no errors.
 
 use std::fs::{File, OpenOptions};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use const_fnv1a_hash::fnv1a_hash_str_64;
+use nix::unistd::Uid;
+use rustix::fs::{Mode, OFlags};
 use rustix::process::{Resource, getrlimit};
 
 /// A table with linear probing. Each entry is the tag of a key, followed by a value of `N` bytes. The tag has 64
@@ -26,6 +28,19 @@ impl<const N: usize> Table<N> {
             .mode(0o600)
             .open(&path);
         file.ok().map(|file| Self { file, path })
+    }
+
+    /// Opens the table of `owner`, only for reading. That user may have put anything in its place, such as a FIFO, or
+    /// a link to a file that only this process may read.
+    pub(super) fn of_other_user(path: PathBuf, owner: Uid) -> Option<Self> {
+        let flags =
+            OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(&path, flags, Mode::empty()).ok()?);
+        let found = file.metadata().ok()?;
+        if !found.is_file() || found.uid() != owner.as_raw() {
+            return None;
+        }
+        Some(Self { file, path })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -93,5 +108,28 @@ mod tests {
         assert_eq!(table.get("secret-19999"), Some([7; 24]));
         let bytes = std::fs::read(table.path()).unwrap();
         assert!(bytes.len() < 132_000 && !bytes.windows(6).any(|it| it == b"secret"));
+    }
+
+    #[test]
+    fn another_users_table_is_only_read_and_only_if_it_is_that_users_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name| directory.path().join(name);
+        let open = |name, owner| Table::<1>::of_other_user(path(name), owner);
+        let me = Uid::effective();
+        Table::open(path("table")).unwrap().set("key", [1]);
+        std::os::unix::fs::symlink(path("table"), path("link")).unwrap();
+        let mkfifo = std::process::Command::new("mkfifo")
+            .arg(path("fifo"))
+            .status();
+        assert!(mkfifo.unwrap().success());
+
+        let table = open("table", me).unwrap();
+        table.set("key", [2]);
+
+        assert_eq!(table.get("key"), Some([1]));
+        assert!(open("table", Uid::from_raw(me.as_raw() + 1)).is_none());
+        for name in ["link", "fifo", "missing"] {
+            assert!(open(name, me).is_none(), "{name}");
+        }
     }
 }

@@ -35,6 +35,7 @@ mod secrets;
 mod services;
 mod setuid;
 mod stores;
+mod sudo;
 mod surroundings;
 mod terminal;
 mod termination;

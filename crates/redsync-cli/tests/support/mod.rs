@@ -136,6 +136,7 @@ impl Machine {
             .env_remove("REDSYNC_NODES")
             .env_remove("REDSYNC_MACHINE")
             .env_remove("REDSYNC_PREFIX")
+            .env_remove("SUDO_UID")
             .env("REDSYNC_NODES_FILE", "none")
             .env("REDSYNC_RESTART_GUARD", self.restart_guard)
             .stdin(Stdio::null());
