@@ -4,7 +4,7 @@
 use std::os::unix::process::CommandExt;
 
 use crate::support::{Machine, Running, SOON, finish, is_alive, is_stopped, locks_on};
-use redsync_testkit::{RedisServer, secs, wait_until};
+use redsync_testkit::{RedisServer, secs, servers, wait_until};
 use rustix::process::Signal;
 
 /// Starts a candidate with these options, and the shell text `script` as its command.
@@ -223,6 +223,73 @@ fn leader_watch_prints_a_line_for_each_change() {
     wait_until("no candidate leads", SOON, || {
         watching.stdout().ends_with("web-1\n\n")
     });
+}
+
+/// Gives `server` the lease of the leader `web-1`, and this fence counter.
+fn set_leader(server: &RedisServer, counter: Option<&str>) {
+    if let Some(counter) = counter {
+        server.set("{scheduler}:redsync:fence", counter, None);
+    }
+    server.set("scheduler", "web-1", None);
+}
+
+#[test]
+fn leader_names_the_holder_without_a_term_if_the_counters_disagree() {
+    let servers = servers(3);
+    let machine = Machine::with_nodes(&servers);
+    // Two nodes have stalled, and a standby's attempts have raised their counters.
+    for (server, counter) in servers.iter().zip(["5", "6", "7"]) {
+        set_leader(server, Some(counter));
+    }
+
+    let outcome = machine.redsync(["leader", "--json", "scheduler"]);
+    let watching = machine.start(["leader", "--watch", "--json", "scheduler"]);
+
+    outcome.exits(0);
+    outcome.stdout_has(r#""state":"led""#);
+    outcome.stdout_has(r#""term":null"#);
+    wait_until("the watcher says the same", SOON, || {
+        watching.stdout().ends_with(&outcome.stdout)
+    });
+}
+
+#[test]
+fn leader_names_no_holder_that_lacks_a_majority_of_counters() {
+    let servers = servers(3);
+    for (server, counter) in servers.iter().zip([Some("5"), None, None]) {
+        set_leader(server, counter);
+    }
+
+    let outcome = Machine::with_nodes(&servers).redsync(["leader", "scheduler"]);
+
+    outcome.exits(69);
+    outcome.stdout_is("");
+}
+
+#[test]
+fn an_observer_keeps_the_term_of_a_leader_that_it_knows() {
+    let servers = servers(3);
+    let machine = Machine::with_nodes(&servers);
+    for server in &servers {
+        set_leader(server, Some("5"));
+    }
+    let watching = machine.start(["leader", "--watch", "--json", "scheduler"]);
+    let wait_for = |text| {
+        wait_until(text, SOON, || {
+            let stdout = watching.stdout();
+            stdout.lines().last().is_some_and(|it| it.contains(text))
+        });
+    };
+    wait_for(r#""term":5"#);
+    // The watcher prints only changes, so the leader must vanish for a moment.
+    servers.iter().for_each(RedisServer::flushall);
+    wait_for("vacant");
+
+    for (server, counter) in servers.iter().zip(["6", "7", "8"]) {
+        set_leader(server, Some(counter));
+    }
+
+    wait_for(r#""term":5"#);
 }
 
 #[test]

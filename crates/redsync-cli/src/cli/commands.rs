@@ -135,7 +135,8 @@ pub(crate) enum Command {
     /// The leader can change at any moment. Use the answer to find the leader, not to decide who
     /// may write.
     ///
-    /// With --json, `state` is led, vacant or unknown, and `term` grows with each new leader.
+    /// With --json, `state` is led, vacant or unknown, and `term` grows with each new leader. It
+    /// is null if the nodes agree on the leader but not on its term.
     Leader(LeaderArgs),
     /// Hold a lock on behalf of a program in any language
     ///

@@ -62,6 +62,10 @@ pub enum LeaderState {
     /// No majority of nodes agrees: too few answer, or the leader is changing. It is also the
     /// answer if the holder's term is no larger than that of an earlier leader that this observer
     /// has seen. Then the holder took the lock without a fencing token, or nodes have lost data.
+    ///
+    /// After nodes have stalled, they may agree on the holder but not on its term. An observer that
+    /// has not seen that leader before then gives this answer too.
+    /// [`Inspection::holder`](crate::inspect::Inspection::holder) still names the holder.
     Unknown,
 }
 
@@ -115,20 +119,39 @@ impl Observer {
     /// May be dropped at any point. The next call misses no change.
     pub async fn next(&mut self) -> Result<LeaderState, Error> {
         loop {
-            let clock = &self.redsync.engine.clock;
-            if let Some(due) = self.due {
-                clock.sleep_until(due).await;
-            }
-
-            let inspection = self.redsync.inspect(&self.name).await?;
-            self.due = Some(clock.now() + self.interval);
-
-            let state = self.reject_stale(LeaderState::from_inspection(&inspection));
+            let (state, _) = self.poll().await?;
             if self.reported.as_ref() != Some(&state) {
                 self.reported = Some(state.clone());
                 return Ok(state);
             }
         }
+    }
+
+    /// Waits for the next poll. Returns its state, changed or not, and the nodes' answers. The
+    /// `redsync` command uses this.
+    #[doc(hidden)]
+    pub async fn poll(&mut self) -> Result<(LeaderState, Inspection), Error> {
+        let clock = &self.redsync.engine.clock;
+        if let Some(due) = self.due {
+            clock.sleep_until(due).await;
+        }
+
+        let inspection = self.redsync.inspect(&self.name).await?;
+        self.due = Some(clock.now() + self.interval);
+
+        let state = match self.known_leader(&inspection) {
+            Some(leader) => LeaderState::Led(leader),
+            None => self.reject_stale(LeaderState::from_inspection(&inspection)),
+        };
+        Ok((state, inspection))
+    }
+
+    /// Returns the newest known leader if it still holds the lock. It keeps its term, although
+    /// failed attempts of other candidates may have raised the nodes' counters since.
+    fn known_leader(&self, inspection: &Inspection) -> Option<Leader> {
+        let holder = inspection.holder()?;
+        let newest = self.newest.as_ref();
+        newest.filter(|it| it.token == holder.token()).cloned()
     }
 
     /// Returns `state`, or `Unknown` if its leader is neither the newest known leader nor one with
