@@ -33,6 +33,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "Redsync::control_job",
         "it is hidden, and serves the command",
     ),
+    ("Observer::poll", "it is hidden, and serves the command"),
     ("Once::begin_with", "it is hidden, and serves the command"),
     ("Turn::into_parts", "it is hidden, and serves the command"),
     ("Attempt::end", "it is hidden, and serves the command"),
