@@ -49,8 +49,9 @@ pub(crate) enum Command {
     /// already run for that time, redsync prints who ran it, unless you pass --quiet.
     ///
     /// The nodes keep a record of the last run, which `redsync jobs` shows. In case they lose it,
-    /// this machine also keeps a local record. Unless you pass --at-most-once, redsync ignores the
-    /// local record if the servers are on loopback or the restart guard is turned off.
+    /// this machine also keeps a local record. Unless you pass --at-most-once, only its pauses
+    /// and skips count if the servers are on loopback, and nothing does if the restart guard is
+    /// turned off.
     ///
     /// To retry a failed run, repeat the `once` command. If it has --at-most-once, run `redsync
     /// jobs --retry NAME` first. To repeat a run that has succeeded, use `redsync run NAME --

@@ -50,7 +50,7 @@ pub(crate) enum Purpose {
     HoldRetry,
     /// A guard without renewal repeats its lease's end, so that a server which has forgotten it gets it back.
     Restate,
-    /// The lease is a job's run record or note, which even a full server must store.
+    /// The lease is a job's run record or entry, which even a full server must store.
     Record,
     /// The server has forgotten the lease. A retake must not hide that another client has had a turn since.
     PutBack(DataLoss),
@@ -105,7 +105,7 @@ impl Claim {
         }
     }
 
-    /// Returns the claim as one for a job's run record or note.
+    /// Returns the claim as one for a job's run record or entry.
     pub(crate) const fn for_record(mut self) -> Self {
         self.purpose = Purpose::Record;
         self
