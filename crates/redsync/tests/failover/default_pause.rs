@@ -183,6 +183,26 @@ fn a_name_is_local_only_if_all_its_addresses_are() {
 }
 
 #[test]
+fn the_link_local_address_of_a_mac_s_loopback_leaves_a_name_local_but_no_other_does() {
+    for (ip, is_local) in [
+        ("fe80::1", true),
+        ("fe80::2", false),
+        ("fe80::5054:ff:fe12:3456", false),
+    ] {
+        let server = RedisServer::start();
+        simulate(async |network| {
+            network.add_address(&server, ip.parse().unwrap());
+            let url = format!("redis://localhost:{}", server.port());
+            let mutex = network.builder().urls(url).build().unwrap().mutex("name");
+
+            let pause = pause_of(&mutex.expiry(LONG)).await;
+
+            assert_eq!(pause.is_none(), is_local, "{ip}");
+        });
+    }
+}
+
+#[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: abstract sockets")]
 fn a_client_whose_name_is_only_partly_local_still_shows_a_restart_to_local_clients() {
     let server = RedisServer::start();

@@ -16,7 +16,7 @@
 use std::collections::HashMap;
 use std::future::poll_fn;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv6Addr, SocketAddr};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -50,6 +50,11 @@ pub(super) fn in_fixed_order(mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> 
 pub(super) const fn is_local(address: SocketAddr) -> bool {
     let ip = address.ip().to_canonical();
     ip.is_loopback() || ip.is_unspecified()
+}
+
+/// Returns true if other machines may use this address of a host name.
+fn is_remote(address: SocketAddr) -> bool {
+    !is_local(address) && address.ip() != LINK_LOCAL_LOOPBACK
 }
 
 /// Returns the first connection that is accepted. The `first` address has a head start.
@@ -324,7 +329,7 @@ pub(crate) struct Addresses(Mutex<State>);
 struct State {
     /// If there are any, the name's other addresses are left out.
     permitted: Vec<SocketAddr>,
-    /// True if the lookup has found an address that is not local, even one that is left out.
+    /// True if the lookup has found a [remote](is_remote) address, even one that is left out.
     has_remote_address: bool,
     /// In the order in which they are tried. Empty before the lookup.
     candidates: Vec<SocketAddr>,
@@ -361,7 +366,7 @@ impl Addresses {
     /// Records the addresses that a lookup has `found`, and returns the candidates among them.
     pub(super) fn record_lookup(&self, mut found: Vec<SocketAddr>) -> Vec<SocketAddr> {
         let mut state = self.0.lock();
-        state.has_remote_address = !found.iter().copied().all(is_local);
+        state.has_remote_address = found.iter().copied().any(is_remote);
         let permitted = &state.permitted;
         found.retain(|address| permitted.is_empty() || permitted.contains(address));
         found
@@ -437,6 +442,10 @@ impl Addresses {
         })))
     }
 }
+
+/// macOS gives its loopback interface this address too, and older versions list it for `localhost`. Any other
+/// link-local address belongs to a network card, which neighbours can reach.
+const LINK_LOCAL_LOOPBACK: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
 /// Short enough for a wait of 50 ms to get its lock beside a dead first address.
 const HEAD_START: Duration = Duration::from_millis(20);

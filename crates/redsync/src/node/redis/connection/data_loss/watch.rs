@@ -56,7 +56,7 @@ pub(crate) struct Peer<'a> {
     pub(crate) endpoint: &'a Endpoint,
     /// `None` for a Unix socket.
     pub(crate) address: Option<SocketAddr>,
-    /// True if any address of the endpoint's name is not local.
+    /// True if other machines may use any address of the endpoint's name.
     pub(crate) has_remote_address: bool,
 }
 
