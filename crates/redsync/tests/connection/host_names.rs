@@ -1,5 +1,7 @@
 //! A host name has two addresses, which may lead to different servers.
 
+use std::sync::Arc;
+
 use redsync::Redsync;
 use redsync::redis::Credentials;
 use redsync_testkit::{Front, Proxy, Quirk, RedisServer, ms, secs, servers, wait_until};
@@ -484,6 +486,28 @@ fn a_client_does_not_go_on_after_either_side_has_refused_a_certificate() {
 
             assert_contains(&tried.unwrap_err(), &[cause]);
         });
+    }
+}
+
+#[test]
+fn a_refused_certificate_is_named_by_its_address_if_the_name_has_several() {
+    let [bad, good, closing] = [(); 3].map(|()| RedisServer::builder().tls().start());
+    for config in [tls_config(&bad), mutual_tls_config(&good)] {
+        for addresses in [&[&bad, &good][..], &[&closing, &bad], &[&bad]] {
+            simulate(async |network| {
+                network.set_localhost(addresses);
+                network.end_tls(&bad, Arc::clone(&config));
+                network.end_tls(&good, tls_config(&good));
+                network.end_tls(&closing, tls_config(&good));
+                network.set(&closing, Condition::Closing);
+                let mutex = network.client(&good.tls_url()).mutex("name");
+
+                let error = mutex.try_lock().await.unwrap_err().to_string();
+
+                let is_named = error.contains(&format!("(at {})", bad.address()));
+                assert_eq!(is_named, addresses.len() > 1, "{error}");
+            });
+        }
     }
 }
 

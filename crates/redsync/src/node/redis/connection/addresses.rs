@@ -31,6 +31,7 @@ use crate::node::redis::config::endpoint::Endpoint;
 use crate::node::redis::config::lookups::Lookups;
 use crate::node::redis::dialect::faults::is_certificate_refused;
 use crate::node::redis::dialect::info::ServerInfo;
+use crate::protocol::words::Message;
 use crate::runtime::cold::Cold;
 use crate::sync::Mutex;
 
@@ -156,6 +157,7 @@ impl Dialler {
                     }
                 }
             };
+            let first = first.map_err(|fault| addresses.locate_refused_certificate(fault));
             if !self.is_useless(&first, &addresses) {
                 return Outcome::Final(first);
             }
@@ -331,6 +333,8 @@ struct State {
     permitted: Vec<SocketAddr>,
     /// True if the lookup has found a [remote](is_remote) address, even one that is left out.
     has_remote_address: bool,
+    /// True if the lookup has found several addresses, with those that are left out.
+    has_several: bool,
     /// In the order in which they are tried. Empty before the lookup.
     candidates: Vec<SocketAddr>,
     /// The address that has accepted the handshake's latest connection.
@@ -367,6 +371,7 @@ impl Addresses {
     pub(super) fn record_lookup(&self, mut found: Vec<SocketAddr>) -> Vec<SocketAddr> {
         let mut state = self.0.lock();
         state.has_remote_address = found.iter().copied().any(is_remote);
+        state.has_several = found.len() > 1;
         let permitted = &state.permitted;
         found.retain(|address| permitted.is_empty() || permitted.contains(address));
         found
@@ -409,6 +414,24 @@ impl Addresses {
         self.0.lock().has_refused_certificate |= is_certificate_refused(error, first);
     }
 
+    /// Adds the address to the handshake's `fault`, if a certificate was refused at one of several. Other tools
+    /// may reach another address by the same name, and show nothing wrong.
+    fn locate_refused_certificate(&self, fault: NodeFault) -> NodeFault {
+        let state = self.0.lock();
+        let is_ambiguous = state.has_refused_certificate && state.has_several;
+        let Some(address) = state.accepted.filter(|_| is_ambiguous) else {
+            return fault;
+        };
+
+        fault.reworded(|message| {
+            let located = Message::new(format!("{} (at {address})", message.cause()));
+            match message.fix() {
+                Some(fix) => located.with_fix(fix),
+                None => located,
+            }
+        })
+    }
+
     pub(super) fn record_role(&self, is_replica: bool) {
         self.0.lock().is_replica = is_replica;
     }
@@ -438,6 +461,7 @@ impl Addresses {
         Some(Self(Mutex::new(State {
             candidates,
             has_remote_address: self.has_remote_address(),
+            has_several: true,
             ..State::default()
         })))
     }
