@@ -423,6 +423,43 @@ fn behind_a_proxy_it_says_what_it_cannot_see_and_nothing_false() {
 }
 
 #[test]
+fn it_warns_of_a_user_who_may_write_no_marker_until_its_fix_is_applied() {
+    let rules = "~lock:* ~{lock:*}:redsync:* &* +@all";
+    let server = sound()
+        .user("narrow", "secret", rules)
+        .user(
+            "documented",
+            "secret",
+            format!("{rules} ~{{*}}:redsync:ledger"),
+        )
+        .start();
+    let machine = |user: &str, query: &str| {
+        let url = server.url().replace("://", &format!("://{user}:secret@"));
+        Machine::with_urls(&(url + query)).with_default_restart_guard()
+    };
+    let warns = |user, query| {
+        let (_, kinds) = in_json(&machine(user, query));
+        kinds.contains(&"warning denied_marker".to_owned())
+    };
+    assert!(!warns("narrow", ""), "there is no replica yet");
+
+    let _replica = RedisServer::builder().replica_of(&server).start();
+    wait_until("the replica is listed", SOON, || {
+        server.info("replication").contains("connected_slaves:1")
+    });
+
+    assert!(warns("narrow", ""));
+    assert!(!warns("narrow", "?failover=off"));
+    assert!(!warns("documented", ""));
+
+    let (_, text) = doctor(&machine("narrow", ""));
+    let fix = "fix: run on every server: ACL SETUSER narrow '~{}:redsync:marker*'\n";
+    assert!(text.contains(fix), "{text}");
+    server.command(&["ACL", "SETUSER", "narrow", "~{}:redsync:marker*"]);
+    assert!(!warns("narrow", ""));
+}
+
+#[test]
 fn it_says_that_it_cannot_see_hidden_replicas() {
     let server = sound().start();
     let front = Front::before(&server, &Provider::AzureStandard.quirks());

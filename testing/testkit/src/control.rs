@@ -130,7 +130,7 @@ impl RedisServer {
     #[track_caller]
     pub fn age_markers(&self) {
         let mut keys = self.keys();
-        keys.retain(|key| key.ends_with("redsync:marker"));
+        keys.retain(|key| key.ends_with("redsync:marker") || key == "{marker}:redsync:ledger");
         assert!(!keys.is_empty(), "the server has no marker");
         for key in keys {
             let marker = self.get(&key).expect("the key was listed");

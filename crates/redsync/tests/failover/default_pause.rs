@@ -282,6 +282,30 @@ async fn a_user_who_may_not_write_the_shared_marker_uses_that_of_its_prefix() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_user_with_the_documented_keys_and_no_prefix_pauses_after_a_promotion() {
+    let server = promoted();
+    let mutex = with_documented_keys(&server).await;
+
+    assert!(pause_of(&mutex).await.is_some());
+
+    assert!(server.get("{marker}:redsync:ledger").is_some());
+    assert!(server.command(&["ACL", "LOG"]).array().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_with_the_documented_keys_stores_an_older_date_beside_its_marker() {
+    let server = promoted();
+    with_documented_keys(&server).await;
+    server.age_markers();
+    assert_free(&with_documented_keys(&server).await).await;
+
+    server.command(&["FLUSHALL"]);
+
+    assert_free(&with_documented_keys(&server).await).await;
+    assert!(server.get("{marker:since}:redsync:ledger").is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn failover_off_and_no_guard_ignore_a_promotion_and_write_no_marker() {
     let server = promoted();
 
@@ -589,6 +613,15 @@ fn remote(network: &Network, server: &RedisServer) -> Redsync {
 async fn local(server: &RedisServer) -> Mutex {
     let redsync = connect_urls(server.url()).await.unwrap();
     redsync.mutex("name").expiry(LONG)
+}
+
+/// Connects without a prefix, as a user with the key patterns of the manual.
+async fn with_documented_keys(server: &RedisServer) -> Mutex {
+    let rules =
+        "ACL SETUSER app on >secret ~lock:* ~{lock:*}:redsync:* ~{*}:redsync:ledger &* +@all";
+    server.command(&Vec::from_iter(rules.split(' ')));
+    let redsync = connect_urls(server.url().replace("://", "://app:secret@")).await;
+    redsync.unwrap().mutex("lock:name").expiry(LONG)
 }
 
 /// Returns for how long the server still pauses. `None` if a try gets an answer.

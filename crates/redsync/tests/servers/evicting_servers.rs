@@ -349,6 +349,21 @@ async fn evicted_locks_are_listed_and_can_be_released_by_force() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listing_takes_no_marker_for_a_ledger() {
+    for (server, url) in each_deployment() {
+        let redsync = client_for([url]);
+        let _guard = redsync.mutex("name").expiry(LONG).held().await;
+        for key in ["{marker}:redsync:ledger", "{marker:since}:redsync:ledger"] {
+            server.set(key, "run:history:0 1", None);
+        }
+
+        let listing = redsync.list(&Search::matching("*").unwrap()).await;
+
+        assert_eq!(listing.unwrap().held().count(), 1);
+    }
+}
+
 /// The ledger is a stored format. These members are recorded from 0.2.0.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_recorded_ledger_is_read() {

@@ -109,6 +109,40 @@ pub(crate) fn spread(name: &LockName, count: usize) -> Vec<String> {
 /// name.
 pub(crate) const MARKER: &str = "{}:redsync:marker";
 
+/// Where a client without the failover guard stores the date of a promotion.
+pub(crate) struct MarkerPlace {
+    pub(crate) marker: String,
+    /// The key for a date that is older than the marker's.
+    pub(crate) since: String,
+}
+
+impl MarkerPlace {
+    /// Returns the places of a client with this `prefix`, the preferred one first. It writes the first one
+    /// that its user may write, and reads them all.
+    ///
+    /// All prefixes share the failover guard's marker, so that only the first of them waits. The documented
+    /// ACL rules do not cover that key. They cover the place of a prefix, and the last one.
+    pub(crate) fn all(prefix: &str) -> Vec<Self> {
+        let mut places = vec![Self::at(MARKER.to_owned())];
+        if !prefix.is_empty() {
+            places.push(Self::at(format!("{{{prefix}}}:redsync:marker")));
+        }
+        let [marker, since] = MARKER_AMONG_LEDGERS.map(str::to_owned);
+        places.push(Self { marker, since });
+        places
+    }
+
+    fn at(marker: String) -> Self {
+        let since = format!("{marker}:since");
+        Self { marker, since }
+    }
+}
+
+/// The keys of the last [`MarkerPlace`]. They are no ledgers, but are named so that the ACL pattern for
+/// ledgers covers them. The tag of a real ledger is empty or a number.
+pub(crate) const MARKER_AMONG_LEDGERS: [&str; 2] =
+    ["{marker}:redsync:ledger", "{marker:since}:redsync:ledger"];
+
 /// Returns the marker key for a cluster member that serves `slot`.
 pub(crate) fn marker_in_slot(slot: u16) -> String {
     format!("{{{}}}:redsync:marker", slot_tag(slot))

@@ -5,7 +5,7 @@ use crate::node::NodeFault;
 use crate::node::redis::config::address::Failover;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::is_denied;
-use crate::node::redis::dialect::keys::Keys;
+use crate::node::redis::dialect::keys::{Keys, MARKER, MarkerPlace};
 use crate::node::redis::dialect::ledger::{Eviction, Ledger, has_evicted};
 use crate::node::redis::dialect::product::Product;
 use crate::node::redis::dialect::replication::Replication;
@@ -117,9 +117,7 @@ pub(super) async fn unguarded_failover(
     info: &str,
     has_quarantine: bool,
 ) -> Option<Finding> {
-    let has_only_placeholder = route.address().is_some_and(|it| it.has_no_replica)
-        && Replication::parse(info).has_placeholder();
-    if info::field(info, "connected_slaves")? == "0" || has_only_placeholder {
+    if !shows_replicas(route, info) {
         return None;
     }
 
@@ -150,6 +148,38 @@ pub(super) async fn unguarded_failover(
         "use fencing tokens, or independent servers; the failover guard cannot work on this server"
     };
     Some(Finding::new(Severity::Note, "unguarded_failover", message).with_fix(fix))
+}
+
+/// Finds that a client without a prefix can date no promotion, and so starts no quarantine after one.
+///
+/// The examiner's own prefix does not count, because other clients of this user may write it into their names.
+pub(super) async fn denied_marker(route: &Route, info: &str) -> Option<Finding> {
+    if route.failover() != Failover::Never || !shows_replicas(route, info) {
+        return None;
+    }
+
+    let mut question = scripts::MARKER_ACCESS.by_source(&[]);
+    for place in MarkerPlace::all("") {
+        question = question.arg(place.marker);
+    }
+    if route.execute(question).await.ok()? != Reply::Int(0) {
+        return None;
+    }
+
+    let (user, subject) = (route.account().acl_user(), route.account().subject());
+    let message = format!(
+        "{subject} may not write the marker that dates a failover, so a new client without a prefix \
+         may get a lock that is still held after one"
+    );
+    let fix = format!("run on every server: ACL SETUSER {user} '~{MARKER}*'");
+    Some(Finding::new(Severity::Warning, "denied_marker", message).with_fix(fix))
+}
+
+/// Returns true if the server lists a replica, other than a placeholder that the URL says to ignore.
+fn shows_replicas(route: &Route, info: &str) -> bool {
+    let has_only_placeholder = route.address().is_some_and(|it| it.has_no_replica)
+        && Replication::parse(info).has_placeholder();
+    info::field(info, "connected_slaves").is_some_and(|count| count != "0") && !has_only_placeholder
 }
 
 /// Returns a note if the server shows its role but not its replicas, as Azure Cache does.

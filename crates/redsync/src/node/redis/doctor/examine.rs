@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::confirmations::{check_job_replicas, check_replicas, check_shards};
 use super::data_loss::{
-    forgotten_jobs, hidden_replicas, lock_loss_risks, supports_restart_guard, tested_ledger,
-    unguarded_failover, unguarded_restart,
+    denied_marker, forgotten_jobs, hidden_replicas, lock_loss_risks, supports_restart_guard,
+    tested_ledger, unguarded_failover, unguarded_restart,
 };
 use super::failover_time::{
     Tuning, failover_quarantine, longest_cut_off, slow_failover, unbacked_cut_off,
@@ -203,6 +203,10 @@ impl Examiner<'_> {
         findings.extend(orders);
         findings.extend(job_replicas);
         if self.run.is_some() {
+            // A user who can take no lock needs other rules first.
+            if !findings.iter().any(|it| it.remedy == Some(Remedy::Access)) {
+                findings.extend(denied_marker(route, info).await);
+            }
             // Last, because a proxy may close the connection at it.
             findings.extend(unheard_flushes(route, self.name).await);
         }

@@ -5,7 +5,7 @@ use super::eval::evaluate;
 use crate::node::redis::connection::capabilities::Capabilities;
 use crate::node::redis::dialect::client::Reply;
 use crate::node::redis::dialect::faults::{is_denied, is_denied_command, is_lasting_refusal};
-use crate::node::redis::dialect::keys::{Key, Keys};
+use crate::node::redis::dialect::keys::{Key, Keys, MARKER_AMONG_LEDGERS};
 use crate::node::redis::dialect::ledger::{DATABASE_KEY, KEY_PATTERN, Ledger, Scope};
 use crate::node::redis::dialect::replies::{holder_with_time, parse_fence, unexpected};
 use crate::node::redis::dialect::scripts;
@@ -120,11 +120,13 @@ async fn slot_ledgers_page(route: &Route, from: &str) -> Result<Step<String>, No
     let (scan, unfinished) = from.split_once('\n').unwrap_or((from, ""));
     let lines = unfinished.lines();
     let mut ledgers: Vec<_> = lines.filter_map(|line| line.split_once(' ')).collect();
-    let (scan, found) = if ledgers.is_empty() {
+    let (scan, mut found) = if ledgers.is_empty() {
         scan_step(route, KEY_PATTERN, "zset", scan).await?
     } else {
         (Some(scan.to_owned()), Vec::new())
     };
+    // The scan of a cluster returns keys of any type.
+    found.retain(|key| !MARKER_AMONG_LEDGERS.contains(&key.as_str()));
     ledgers.extend(found.iter().map(|key| (BEGINNING, key.as_str())));
 
     // The ledgers share the members of one page, however many and however large they are.

@@ -15,7 +15,7 @@ use crate::node::redis::connection::handshake::RawConnection;
 use crate::node::redis::dialect::client::{Command, Reply};
 use crate::node::redis::dialect::faults::{disconnect_before_use, unless_transient};
 use crate::node::redis::dialect::info::{self, ServerInfo};
-use crate::node::redis::dialect::keys::MARKER;
+use crate::node::redis::dialect::keys::MarkerPlace;
 use crate::node::redis::dialect::{replies, scripts};
 use crate::node::redis::wire::Value;
 use crate::protocol::server::Promotion;
@@ -90,11 +90,9 @@ impl Reading {
     ) -> Result<Self, NodeFault> {
         let script = scripts::DATE.head(true).number(0).arg(info.incarnation());
         let known = known.map_or_default(|date| date.to_string());
-        let mut script = script.number(info.slaveof_calls()).arg(known).arg(MARKER);
-        // All prefixes share the failover guard's marker, so that only the first of them waits. A user who
-        // may not write it uses a key that the patterns for its prefix cover.
-        if !prefix.is_empty() {
-            script = script.arg(format!("{{{prefix}}}:redsync:marker"));
+        let mut script = script.number(info.slaveof_calls()).arg(known);
+        for place in MarkerPlace::all(prefix) {
+            script = script.arg(place.marker).arg(place.since);
         }
 
         let reply = open.request(&script).await;

@@ -3,15 +3,18 @@
 -- ARGV[1]   run_id:master_replid
 -- ARGV[2]   its number of SLAVEOF calls
 -- ARGV[3]   a date that the client knows, or nothing. 0 says that it never was a replica.
--- ARGV[4…]  the places for a marker, the preferred one first. They are not declared as keys, because a
---           user may lack any of them.
+-- ARGV[4…]  the places for a marker, the preferred one first. Each is two words: the marker's key, and
+--           the key for an older date. They are not declared as keys, because a user may lack any of them.
 -- Reply     {0 if the user lacks CLIENT LIST, the time, the date}; ends at the first that is unknown
 -- Called by date_primary. Dates are microseconds of this server's clock.
 --
 -- SAFETY RULE (protocol §10): the failover guard takes a marker's stamp for the time since which no
 -- flush has happened. So a marker is never backdated, and an older date has a key of its own.
 
-local PRIMARY, SINCE = ARGV[1], ':since'
+local PRIMARY = ARGV[1]
+
+-- Where in ARGV the first key of each kind is.
+local MARKERS, OLDER_DATES = 4, 5
 
 -- Asks first, so that the ACL log gets no denial.
 local function may(...)
@@ -37,10 +40,10 @@ local function digits(number)
 end
 
 -- Returns the oldest stamp that names this primary, or infinity.
-local function read(suffix)
+local function read(kind)
   local oldest = math.huge
-  for i = 4, #ARGV do
-    local text = try('GET', ARGV[i] .. suffix)
+  for i = kind, #ARGV, 2 do
+    local text = try('GET', ARGV[i])
     local named, stamp = string.match(type(text) == 'string' and text or '', '^(.*):%d+ (%d+)$')
     if named == PRIMARY and tonumber(stamp) <= now then
       oldest = math.min(oldest, stamp)
@@ -50,9 +53,9 @@ local function read(suffix)
 end
 
 -- Returns true if the stamp is stored, or can be once the server takes writes and so grants locks.
-local function write(suffix, stamp)
-  for i = 4, #ARGV do
-    local key = ARGV[i] .. suffix
+local function write(kind, stamp)
+  for i = kind, #ARGV, 2 do
+    local key = ARGV[i]
     if may('SET', key, '') then
       -- A full server refuses SET only as a script's first write. The SET removes this expiry.
       try('PEXPIRE', key, '86400000')
@@ -64,14 +67,14 @@ local function write(suffix, stamp)
   end
 end
 
-local known, marked = tonumber(ARGV[3]), read('')
-if marked > now and known ~= 0 and write('', now) then
+local known, marked = tonumber(ARGV[3]), read(MARKERS)
+if marked > now and known ~= 0 and write(MARKERS, now) then
   marked = now
 end
 
-local date = math.min(marked, read(SINCE))
+local date = math.min(marked, read(OLDER_DATES))
 if known and math.min(known, now) < date then
   date = math.min(known, now)
-  write(SINCE, date)
+  write(OLDER_DATES, date)
 end
 return {may_list, digits(now), date <= now and digits(date) or nil}

@@ -85,6 +85,7 @@ scripts! {
     PERMITTED_NAMES: "permitted_names.lua";
     DATE: "date.lua";
     MARKER: "marker.lua";
+    MARKER_ACCESS: "marker_access.lua";
     RUN_ID: "run_id.lua";
 }
 
