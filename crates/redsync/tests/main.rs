@@ -136,6 +136,7 @@ mod servers {
     mod evicting_servers;
     mod full_servers;
     mod ledger_upkeep;
+    mod new_memory_limits;
     mod old_servers;
     mod permissions;
 }

@@ -74,6 +74,8 @@ pub(super) struct Dialler {
     pub(super) expects_genuine: AtomicBool,
     /// For the probe of a former primary: its run id. That server is wanted even as a replica.
     pub(super) former_primary: Option<String>,
+    /// False for that probe, and for the connection that only waits for replicas.
+    pub(super) is_for_leases: bool,
     /// Present for a member of a cluster.
     pub(super) membership: Option<Arc<Membership>>,
     pub(super) lookups: Lookups,
@@ -134,6 +136,7 @@ impl Dialler {
             subscriptions: SubscriptionHistory::default(),
             expects_genuine: AtomicBool::new(false),
             former_primary: None,
+            is_for_leases: true,
             membership: None,
             lookups: Lookups::default(),
             predecessors,

@@ -1,13 +1,14 @@
 //! Keeps one connection to a server open, and opens a new one when it is gone. `connections` has
 //! the rules, `replacement` reports a connection's faults to them, and `redial` dials for holders, `upgrade` looks for
-//! a better connection, and `detour` for an address that was passed. `server_info` says what
-//! is known of the server, and `requests` sends the requests.
+//! a better connection, and `detour` for an address that was passed. `eviction` notices a new memory limit.
+//! `server_info` says what is known of the server, and `requests` sends the requests.
 //!
 //! All requests share one multiplexed connection. One task connects at a time. Callers wait for it
 //! before their deadlines begin, and fail fast while the server is known to be down.
 
 mod connections;
 mod detour;
+mod eviction;
 mod redial;
 mod replacement;
 mod server_info;
@@ -119,6 +120,7 @@ impl ReconnectingConnection {
     pub(crate) fn to_former_primary(address: Address, run_id: &str) -> Self {
         let mut dialler = Dialler::new(address, Arc::default(), Arc::default());
         dialler.former_primary = Some(run_id.to_owned());
+        dialler.is_for_leases = false;
         Self::from_dialler(dialler, false)
     }
 
@@ -148,7 +150,9 @@ impl ReconnectingConnection {
                 failover: Failover::Never,
                 ..self.address().clone()
             };
-            Box::new(Replicas::new(Self::new(address, Arc::default())))
+            let mut dialler = Dialler::new(address, Arc::default(), Arc::default());
+            dialler.is_for_leases = false;
+            Box::new(Replicas::new(Self::from_dialler(dialler, true)))
         })
     }
 

@@ -145,6 +145,7 @@ impl Shared {
     /// The task gives the connection up as soon as the server closes it, so that no request fails
     /// because of that. Servers and load balancers close idle connections.
     pub(super) fn supervise(self: &Arc<Self>, dialled: Dialled) {
+        let upgrade = upgrade_when_needed(self, &dialled);
         let (connection, mut is_gone) = (dialled.connection, dialled.is_gone);
         // Waiters that could not reach the server may retry now.
         self.dialler.interrupt_waiters();
@@ -155,7 +156,6 @@ impl Shared {
             shared: Arc::downgrade(self),
             connection: Arc::downgrade(&connection),
         };
-        let upgrade = upgrade_when_needed(self, &connection, dialled.detour);
         let follow = follow_sentinels(self, &connection);
         cold::spawn(async move {
             // An error means that the connection's driver was dropped, as it is with its runtime.

@@ -3,6 +3,8 @@
 //! Such a connection is slow, or has had flaws since its handshake. After a pause, the client opens a
 //! second one, and switches if that is better. Otherwise it closes the second one, and doubles the
 //! pause. No request waits for any of this.
+//!
+//! A connection is also replaced if its server has begun to evict keys, because only a new one starts the ledger.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,10 +14,10 @@ use tokio::time::{sleep, timeout};
 
 use super::Shared;
 use super::detour::end_detour;
+use super::eviction::{shows_eviction, until_evicting};
 use crate::clock::node::TimerInstant;
 use crate::node::CONNECT_TIMEOUT;
 use crate::node::redis::config::lookups::Lookups;
-use crate::node::redis::connection::addresses::Detour;
 use crate::node::redis::connection::dial::{Dialled, PROBE_KEY};
 use crate::node::redis::connection::open::Connection;
 use crate::node::redis::dialect::info::field;
@@ -24,12 +26,13 @@ use crate::node::redis::dialect::scripts;
 use crate::node::redis::wire::{Command, Value};
 use crate::runtime::cold::Cold;
 
-/// Ends after an upgrade, or with `None` when `connection` is gone. A healthy connection needs no timer.
+/// Ends after an upgrade, or with `None` when the connection is gone.
 pub(super) fn upgrade_when_needed(
     shared: &Arc<Shared>,
-    connection: &Arc<Connection>,
-    detour: Detour,
+    dialled: &Dialled,
 ) -> Cold<'static, Option<()>> {
+    let (connection, detour) = (&dialled.connection, dialled.detour.clone());
+    let must_watch_memory = shared.must_watch_memory(dialled);
     let has_flaws = connection.capabilities.flaws > 0;
     let timeouts = connection.missed_replies.subscribe();
     let missed_trips = connection.missed_second_trips.subscribe();
@@ -41,6 +44,7 @@ pub(super) fn upgrade_when_needed(
             biased;
             old = end_detour(&shared, &connection, detour) => old?,
             old = search(&shared, &connection, Goal::FewerFlaws), if has_flaws => old?,
+            old = follow_eviction(&shared, &connection), if must_watch_memory => old?,
             old = search_after(timeouts, &shared, &connection, Goal::Faster) => old?,
             old = search_after(missed_trips, &shared, &connection, Goal::TwoTrips) => old?,
         };
@@ -55,6 +59,24 @@ enum Goal {
     /// Fast enough for a call that takes two round trips.
     TwoTrips,
     FewerFlaws,
+    /// Its handshake has seen that the server evicts.
+    KnowsOfEviction,
+}
+
+/// Returns the old connection once its server has begun to evict, and a new one has replaced it. After a
+/// failure, the next reading causes another try.
+async fn follow_eviction(shared: &Weak<Shared>, old: &Weak<Connection>) -> Option<Arc<Connection>> {
+    loop {
+        until_evicting(shared, old).await?;
+        let (shared, old) = (shared.upgrade()?, old.upgrade()?);
+        if let Some(new) = shared
+            .dial_better(&old, Goal::KnowsOfEviction, Duration::MAX)
+            .await
+            && shared.switch(&old, new)
+        {
+            return Some(old);
+        }
+    }
 }
 
 /// Starts a [`search`] whenever `waits` shows that a wait has run out.
@@ -101,7 +123,7 @@ async fn search(
                 }
                 limit
             }
-            Goal::FewerFlaws => Duration::MAX,
+            Goal::FewerFlaws | Goal::KnowsOfEviction => Duration::MAX,
         };
         if let Some(new) = shared.dial_better(&old, goal, limit).await
             && shared.switch(&old, new)
@@ -125,7 +147,7 @@ impl Shared {
         }
 
         let better_than = match goal {
-            Goal::Faster | Goal::TwoTrips => None,
+            Goal::Faster | Goal::TwoTrips | Goal::KnowsOfEviction => None,
             Goal::FewerFlaws => Some(old.capabilities.handshake),
         };
         let lookups = Lookups::default();
@@ -136,6 +158,7 @@ impl Shared {
         let is_good_enough = match goal {
             Goal::Faster | Goal::TwoTrips => new_flaws <= old_flaws,
             Goal::FewerFlaws => new_flaws < old_flaws,
+            Goal::KnowsOfEviction => new_flaws <= old_flaws && shows_eviction(&new),
         };
         if !is_good_enough {
             return None;
