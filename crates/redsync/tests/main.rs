@@ -13,6 +13,7 @@ mod connection {
     mod from_fn;
     mod host_names;
     mod hung_server;
+    mod lost_scripts;
     mod one_connection;
     mod own_client;
     mod own_client_permissions;

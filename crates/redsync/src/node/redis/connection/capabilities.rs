@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize};
 
 use super::handshake::HandshakeMode;
+use super::lost_scripts::LostScripts;
 use crate::node::redis::dialect::info::{DeleteIf, ServerInfo};
 use crate::node::redis::dialect::ledger::Ledger;
 use crate::node::redis::dialect::slots::field_value;
@@ -70,6 +71,7 @@ pub(crate) struct Capabilities {
     pub(crate) was_replica: AtomicBool,
     /// The lock names that need no permission check on this server.
     pub(crate) permitted_names: Mutex<PermittedNames>,
+    pub(crate) lost_scripts: LostScripts,
 }
 
 impl Capabilities {
@@ -104,6 +106,7 @@ impl Capabilities {
             counts_receivers,
             is_echo_denied: AtomicBool::new(false),
             permitted_names: Mutex::default(),
+            lost_scripts: LostScripts::default(),
             is_genuine,
             is_cluster: server_info
                 .map_or(says_cluster, |server_info| server_info.facts.is_cluster),

@@ -23,6 +23,7 @@ use super::databases::follow_scripts;
 use super::flushes::Tracking;
 use super::greeting::Greeting;
 use super::handshake::{Established, Handshake, HandshakeMode, RawConnection};
+use super::lost_scripts::LostScripts;
 use super::open::{Connection, Preloaded};
 use super::primary::membership::Membership;
 use super::primary::sentinel::Sentinels;
@@ -472,6 +473,9 @@ impl Dialler {
             Capabilities::from_replies(established.hello.as_ref(), server_info.as_ref());
         capabilities.handshake = mode;
         capabilities.needs_sources = greeting.check_scripts(open, account).await?;
+        // A proxy may not keep a load ahead of the calls on each of its servers.
+        capabilities.lost_scripts =
+            LostScripts::new(capabilities.is_genuine && greeting.has_loaded_script());
         let ledger = greeting
             .ledger(open, capabilities.is_cluster, account)
             .await?;

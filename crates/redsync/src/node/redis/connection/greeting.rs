@@ -89,6 +89,11 @@ impl Greeting {
         matches!(&self.ledger, Some(Reply::Array(words)) if matches!(words.get(2), Some(Reply::Int(0))))
     }
 
+    /// Returns true if the server has accepted `SCRIPT LOAD`.
+    pub(super) fn has_loaded_script(&self) -> bool {
+        self.mode != HandshakeMode::KeysOnly && matches!(self.script, Some(Value::Text(_)))
+    }
+
     /// Decides whether the connection keeps the ledger.
     pub(super) async fn ledger(
         &self,

@@ -6,7 +6,7 @@
 //! restarts and failovers, and `lax_servers` for servers that accept writes which they should refuse.
 //! `exchange` is the future of one request. `databases` handles a server whose scripts ignore `SELECT`.
 //! `addresses` chooses among those of a host name. `flushes` asks the server to announce those. `subscriptions` remembers those
-//! that fail.
+//! that fail. `lost_scripts` loads a script that the server lacks.
 
 mod addresses;
 pub(crate) mod capabilities;
@@ -19,6 +19,7 @@ pub(crate) mod flushes;
 mod greeting;
 pub(crate) mod handshake;
 pub(crate) mod lax_servers;
+pub(crate) mod lost_scripts;
 pub(crate) mod open;
 pub(crate) mod primary;
 pub(crate) mod reconnecting;

@@ -58,6 +58,9 @@ impl Shared {
                             "the server has logged this connection out",
                         ));
                     }
+                    Value::Error(error) if error.code() == "NOSCRIPT" => {
+                        connection.capabilities.lost_scripts.record_miss();
+                    }
                     // The next handshake refuses the server, so it grants no more leases.
                     Value::Error(error) if lacks_lua(error) => self.replace(connection, None),
                     Value::Error(error) if is_for_subscriptions_only(error) => {

@@ -20,6 +20,7 @@ use super::keys::Key;
 use super::ledger::{LEDGER_IS_LAST_KEY, PRELUDES};
 
 /// A script's source, and the SHA-1 by which the server knows it.
+#[derive(Debug)]
 pub(crate) struct Script {
     source: String,
     hash: [u8; 40],
@@ -28,6 +29,7 @@ pub(crate) struct Script {
 
 /// A script that touches leases. It has no method that sends it, so that no call can skip the ledger:
 /// see [`Ledger::call`](super::ledger::Ledger::call).
+#[derive(Debug)]
 pub(crate) struct LeaseScript {
     effect: Effect,
     /// The file without the ledger, and the file with it.
