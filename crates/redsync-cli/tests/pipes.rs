@@ -76,11 +76,14 @@ fn a_match_of_grep_is_no_failure() {
 
 #[test]
 fn a_text_with_both_kinds_of_pipe_is_refused() {
-    let refused = once(&format!("echo began; {QUESTION}; {FAILED_DUMP}"), &[]);
+    // A subshell's choice says nothing about the pipes outside it.
+    for first in ["echo began", "(set +o pipefail; yes | head -1)"] {
+        let refused = once(&format!("{first}; {QUESTION}; {FAILED_DUMP}"), &[]);
 
-    refused.exits(64);
-    refused.stdout_is("");
-    refused.stderr_has("`(set +o pipefail; … | grep -q …)`");
+        refused.exits(64);
+        refused.stdout_is("");
+        refused.stderr_has("`(set +o pipefail; … | grep -q …)`");
+    }
 }
 
 #[test]
@@ -89,6 +92,7 @@ fn a_text_that_chooses_pipefail_may_have_both_kinds_of_pipe() {
         format!("(set +o pipefail; {QUESTION}); {FAILED_DUMP}"),
         format!("set +o pipefail; {QUESTION}; set -o pipefail; {FAILED_DUMP}"),
         format!("{QUESTION}; set -o pipefail; {FAILED_DUMP}"),
+        format!("echo a | grep -q a; if false; then set +o pipefail; fi; {FAILED_DUMP}"),
     ] {
         let outcome = once(&text, &[]);
 

@@ -23,6 +23,9 @@ pub(crate) fn command_with_pipefail(text: OsString) -> Result<Vec<OsString>, Mes
     }
 
     let found = Pipelines::of(&text.to_string_lossy());
+    if found.has_question && found.has_other && !found.chooses_itself {
+        return Err(both_kinds_of_pipe());
+    }
     if found.names_pipefail {
         // A question that comes before the text's own choice keeps its meaning too.
         let has_only_questions = found.has_question && !found.has_other;
@@ -30,10 +33,10 @@ pub(crate) fn command_with_pipefail(text: OsString) -> Result<Vec<OsString>, Mes
         return shell_with_option(setup, &text).ok_or_else(no_bash_for_option);
     }
 
-    match (found.has_question, found.has_other) {
-        (_, false) => Ok(command(text)),
-        (false, true) => shell_with_option(TURN_ON, &text).ok_or_else(no_bash_for_pipe),
-        (true, true) => Err(both_kinds_of_pipe()),
+    if found.has_other {
+        shell_with_option(TURN_ON, &text).ok_or_else(no_bash_for_pipe)
+    } else {
+        Ok(command(text))
     }
 }
 
@@ -121,8 +124,8 @@ fn both_kinds_of_pipe() -> Message {
          pipefail, and another pipe, whose failure sh would hide without pipefail",
     )
     .with_fix(
-        "write each pipe into such a grep as `(set +o pipefail; … | grep -q …)`, or write \
-         `-- sh -c TEXT` if only each pipe's last program matters",
+        "write each pipe into such a grep as `(set +o pipefail; … | grep -q …)` or \
+         `$(set +o pipefail; … | grep -m1 …)`, or write `-- sh -c TEXT` if only each pipe's last program matters",
     )
 }
 

@@ -14,42 +14,57 @@ pub(super) struct Pipelines {
     pub(super) has_other: bool,
     /// True if the text sets or unsets the option anywhere.
     pub(super) names_pipefail: bool,
+    /// True if it does so in its own shell, and not only in a subshell.
+    pub(super) chooses_itself: bool,
+}
+
+/// Whether a shell has set or unset `pipefail` before a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Choice {
+    Open,
+    /// It has, in a branch or a function that may not have run.
+    Possible,
+    Made,
 }
 
 impl Pipelines {
     pub(super) fn of(text: &str) -> Self {
         let mut found = Self::default();
-        found.add(&tokenize(text), false);
+        found.chooses_itself = found.add(&tokenize(text), Choice::Open) != Choice::Open;
         found
     }
 
-    /// Adds the pipelines of `commands`. `has_chosen` says whether their shell has set or unset the option before
-    /// them, and the result whether it has after them.
-    fn add(&mut self, commands: &[Token], mut has_chosen: bool) -> bool {
+    /// Adds the pipelines of `commands`, given the `choice` of their shell before them. Returns its choice after them.
+    fn add(&mut self, commands: &[Token], mut choice: Choice) -> Choice {
         for pipeline in pipelines(commands) {
-            if pipeline.contains(&Token::Pipe) && !has_chosen {
-                if stages(pipeline).skip(1).any(leaves_early) {
-                    self.has_question = true;
-                } else {
-                    self.has_other = true;
+            if pipeline.contains(&Token::Pipe) {
+                match (stages(pipeline).skip(1).any(leaves_early), choice) {
+                    (true, Choice::Open) => self.has_question = true,
+                    (false, Choice::Open | Choice::Possible) => self.has_other = true,
+                    _ => {}
                 }
             }
 
             for token in pipeline {
                 match token {
-                    Token::Compound(inner) => has_chosen = self.add(inner, has_chosen),
+                    Token::Compound(inner) => {
+                        let is_changed = self.add(inner, choice) != choice;
+                        if is_changed {
+                            choice = Choice::Possible;
+                        }
+                    }
                     // A choice ends with its subshell.
-                    Token::Subshell(inner) => _ = self.add(inner, has_chosen),
+                    Token::Subshell(inner) => _ = self.add(inner, choice),
                     _ => {}
                 }
             }
 
             if chooses_pipefail(&words(pipeline)) {
                 self.names_pipefail = true;
-                has_chosen = true;
+                choice = Choice::Made;
             }
         }
-        has_chosen
+        choice
     }
 }
 
@@ -268,7 +283,11 @@ mod tests {
 
     #[test]
     fn a_choice_of_the_text_lasts_until_its_subshell_ends() {
-        assert_all(NONE, &["{ set -euo pipefail; }; a | b; (c | grep -q x)"]);
+        assert_all(NONE, &["set -euo pipefail; { a | b; }; (c | grep -q x)"]);
+        assert_all(
+            OTHER,
+            &["if a; then set +o pipefail; fi; b | c; d | grep -q x"],
+        );
         assert_all(OTHER, &["(set +o pipefail; a | grep -q x); b | c"]);
         assert_all(QUESTION, &["a | grep -q x; set -e -o pipefail; b | c"]);
     }
