@@ -59,12 +59,17 @@ impl JobFiles {
             Cadence::Period(period) => period.as_secs(),
             Cadence::Schedule(_) | Cadence::Unknown => 0,
         };
+        let nodes = if client.is_local() {
+            // Hosts may share a home directory, but each has a store of its own.
+            format!(
+                "machine {}",
+                rustix::system::uname().nodename().to_string_lossy()
+            )
+        } else {
+            client.databases()
+        };
         let path = |part: &str| {
-            let hash = fnv1a_hash_str_64(&format!(
-                "{}\n{}\n{job}\n{part}",
-                client.databases(),
-                client.prefix
-            ));
+            let hash = fnv1a_hash_str_64(&format!("{nodes}\n{}\n{job}\n{part}", client.prefix));
             directory.join(format!(
                 "jobs/{:02}/{hash:016x}",
                 (hash >> 32) % DIRECTORIES
