@@ -138,6 +138,18 @@ fn on_loopback_a_pause_or_a_skip_outlasts_a_flush_unless_it_was_taken_back() {
 }
 
 #[test]
+fn on_loopback_the_skip_of_the_next_run_is_not_said_of_the_last() {
+    let server = RedisServer::start();
+    let machine = Machine::with_nodes([&server]).with_default_restart_guard();
+    once(&machine, CADENCES[1], &[]).stdout_is("ran\n");
+    machine.redsync(["jobs", "--skip", "job"]).exits(0);
+
+    server.command(&["FLUSHALL"]);
+
+    once(&machine, CADENCES[1], &[]).stderr_has("remembers its run");
+}
+
+#[test]
 fn a_copy_that_is_damaged_or_cannot_be_written_stops_no_job() {
     let server = RedisServer::start();
     let [damaged, unusable] = [(); 2].map(|()| Machine::with_nodes([&server]));

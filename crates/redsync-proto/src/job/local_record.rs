@@ -54,7 +54,7 @@ impl LocalRecord {
     }
 
     /// Returns only the pause that lasts beyond `now`, and the skip that was not taken back. `current` is the latest
-    /// scheduled time.
+    /// scheduled time. The run stays only if they call that off anyway, so that it can be named as the reason.
     #[must_use]
     pub fn orders_in_force(self, now: Duration, current: Option<ScheduledTime>) -> Self {
         let mut order = self.order;
@@ -66,7 +66,11 @@ impl LocalRecord {
             (order.skip)
                 .take_if(|skip| current.time < skip.value.time && skip.value.time < current.until);
         }
-        Self { run: None, order }
+        let run = match current {
+            Some(current) if order.calls_off(current) => self.run,
+            _ => None,
+        };
+        Self { run, order }
     }
 
     /// Returns eight little-endian numbers of 48 bits: four for the run, and four for the order.
