@@ -153,13 +153,13 @@ fn status_says_when_a_job_last_ran() {
 
         let status = machine.redsync(["status", "report[1]"]);
 
-        status.stdout_has(" is free\n  the job last ran on web-1:311 ");
+        status.stdout_has(" is free\n  the job last started on web-1:311 ");
         status.stdout_has("; it is due again in 23 h 5");
         assert!(
             !machine
                 .redsync(["status", "report*"])
                 .stdout
-                .contains("last ran")
+                .contains("last started")
         );
     }
 }

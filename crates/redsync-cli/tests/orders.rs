@@ -61,10 +61,19 @@ fn a_payment_is_said_to_have_run_only_after_it_has_succeeded() {
     meanwhile.stdout_is("");
     meanwhile.stderr_has("\"pay\" started on web-1 ");
     meanwhile.stderr_has("has not succeeded yet");
+    other
+        .redsync(["status", "pay"])
+        .stdout_has(", and started on web-1;");
+    other
+        .redsync(["ls", "pay:done:*"])
+        .stdout_has("  recorded on web-1 ");
 
     std::fs::write(finish_payment, "\n").unwrap();
     payment.outcome().exits(0);
     call().stderr_has("\"pay\" ran on web-1 ");
+    other
+        .redsync(["status", "pay"])
+        .stdout_has(", and ran on web-1;");
     let _unrelated_holder = other.hold("pay");
     call().stderr_has("\"pay\" ran on web-1 ");
 }

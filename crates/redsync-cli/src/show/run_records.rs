@@ -48,7 +48,8 @@ impl ScheduledRun {
         runs
     }
 
-    /// Returns a line for `status`, which begins with a line break. `next` is the job's next time.
+    /// Returns a line for `status`, which begins with a line break. `next` is the job's next time. The record of an
+    /// at-most-once job precedes its work, so it does not show whether that `has_succeeded`.
     pub(crate) fn to_text(&self, next: u64, has_succeeded: bool) -> String {
         let [time, next] = [self.scheduled.time, next].map(|time| time.saturating_mul(1_000));
         let when = match next.checked_sub(now_in_millis()) {
@@ -63,7 +64,7 @@ impl ScheduledRun {
         format!(
             "\n  the job's last run was due at {}, and {} on {}; its next time {when}",
             utc(time),
-            verb(has_succeeded),
+            if has_succeeded { "ran" } else { "started" },
             holder::who(&self.holder)
         )
     }
@@ -71,11 +72,6 @@ impl ScheduledRun {
     pub(crate) fn to_json(&self) -> Value {
         json!({ "scheduled": self.scheduled.time, "next": self.scheduled.until, "owner": self.holder.owner() })
     }
-}
-
-/// The record of an at-most-once job precedes its work, so it shows only that a run has started.
-const fn verb(has_ended: bool) -> &'static str {
-    if has_ended { "ran" } else { "started" }
 }
 
 async fn order_of(client: &Client, job: &str) -> Order {
@@ -129,12 +125,10 @@ pub(crate) async fn last_runs(client: &Client, name: &str) -> String {
         .filter_map(RunRecord::parse)
         .filter(|record| record.marks_run && record.job == name)
         .collect();
-    if records.is_empty() {
-        return String::new();
+    if !records.is_empty() {
+        let order = order_of(client, name).await;
+        records.retain(|record| !order.voids(token_id(record.holder.token())));
     }
-    let (order, lock) = tokio::join!(order_of(client, name), client.redsync.inspect(name));
-    let has_ended = lock.is_ok_and(|lock| lock.holder().is_none());
-    records.retain(|record| !order.voids(token_id(record.holder.token())));
     records.sort_by_key(|record| time_left(record.holder));
 
     // Sorted by time left, so the latest record of each period wins.
@@ -143,8 +137,8 @@ pub(crate) async fn last_runs(client: &Client, name: &str) -> String {
         .filter_map(|record| Some((record.period?.length(), record)))
         .collect();
     let line = |record: &RunRecord<'_>| {
-        let (verb, origin, next) = (verb(has_ended), record.origin(), record.next_run());
-        format!("\n  the job last {verb} {origin}{next}")
+        let (origin, next) = (record.origin(), record.next_run());
+        format!("\n  the job last started {origin}{next}")
     };
     latest.values().map(line).collect()
 }
