@@ -288,7 +288,7 @@ const REFUSALS: Table = &[
         "Lost nodes or a lost prefix",
         "It refuses a call that lacks the nodes or the prefix that a variable or the nodes file \
          supplied when this user last took the lock. Under sudo, the user who called it counts too, \
-         unless root has taken that lock before. A nested call only gets a warning. So does a new \
+         unless root has taken that lock before, or that user has set XDG_STATE_HOME. A nested call only gets a warning. So does a new \
          name that differs from a known one only in a long number, unless that number is a date.",
     ),
     (
