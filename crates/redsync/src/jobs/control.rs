@@ -211,13 +211,15 @@ impl Redsync {
 
         // SAFETY RULE (protocol §12): a retry reads the records before the lock. If that is free afterwards, their
         // runs have ended.
-        let (records, snapshot) = if action == Action::Retry {
+        let mut records = Vec::new();
+        if action == Action::Retry {
             self.wait_until_start_is_past(&store.job).await?;
-            let records = self.scheduled_records(&store).await?;
-            (records, store.settled_snapshot().await?)
-        } else {
-            (Vec::new(), store.snapshot().await?.complete()?)
-        };
+            records = self.scheduled_records(&store).await?;
+        }
+        let mut snapshot = store.snapshot().await?.complete()?;
+        if action == Action::Retry {
+            store.settle(&mut snapshot).await?;
+        }
 
         let mut job = Controlled::new(self, store, snapshot);
         job.scan_for_period().await?;

@@ -273,6 +273,23 @@ async fn a_retry_finds_the_period_of_a_job_whose_schedule_was_forgotten() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_crash_of_an_earlier_run_does_not_delay_the_reason_for_a_skip() {
+    let world = World::new();
+    let job = world.payment(NIGHTLY);
+    world.at(0, 2).await;
+    drop(job.begin().await.unwrap());
+    world.at(1, 2).await;
+    let _turn = job.begin().await.unwrap();
+
+    let asking = tokio::time::timeout(secs(1) / 2, job.last_run());
+
+    assert_eq!(
+        asking.await.unwrap().unwrap().unwrap().status,
+        RunStatus::Running
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_reason_for_a_skip_says_what_has_become_of_a_payment() {
     let world = World::new();
     let job = world.payment(NIGHTLY);

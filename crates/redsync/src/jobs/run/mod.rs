@@ -662,15 +662,23 @@ impl Call {
         let (SkipReason::Ran(last), Run::Scheduled(time)) = (reason, self.run) else {
             return;
         };
-        if last.status != RunStatus::Started {
-            return;
+        if last.status == RunStatus::Started
+            && let Ok(status) = Box::pin(self.read_status(time)).await
+        {
+            last.status = RunStatus::of_early_record(status);
         }
+    }
+
+    async fn read_status(&self, time: ScheduledTime) -> Result<Status, Error> {
         let store = JobStore {
             timeout: self.engine().defaults.query_timeout,
             ..self.store.clone()
         };
-        if let Ok(snapshot) = Box::pin(store.settled_snapshot()).await {
-            last.status = RunStatus::of_early_record(self.timeline(&snapshot).status(time));
+        let mut snapshot = store.snapshot().await?.complete()?;
+        // The crash of an earlier run is no reason to wait.
+        if self.timeline(&snapshot).status(time) == Status::Failed {
+            store.settle(&mut snapshot).await?;
         }
+        Ok(self.timeline(&snapshot).status(time))
     }
 }

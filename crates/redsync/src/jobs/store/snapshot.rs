@@ -116,14 +116,13 @@ impl JobStore {
         })
     }
 
-    /// Reads the job with its entries, and takes the time to [confirm](Self::confirm_crash) a crash.
-    pub(crate) async fn settled_snapshot(&self) -> Result<Snapshot, Error> {
-        let mut snapshot = self.snapshot().await?.complete()?;
+    /// Takes the time to [confirm](Self::confirm_crash) a crash, if `snapshot` seems to show one.
+    pub(crate) async fn settle(&self, snapshot: &mut Snapshot) -> Result<(), Error> {
         if snapshot.runs.lacks_outcome() {
             self.engine.clock.sleep(OUTCOME_DELAY).await;
-            self.confirm_crash(&mut snapshot).await?;
+            self.confirm_crash(snapshot).await?;
         }
-        Ok(snapshot)
+        Ok(())
     }
 
     /// Reads the job again, [a moment](OUTCOME_DELAY) after `first` has seemed to show a crash. An attempt stores
