@@ -482,7 +482,7 @@ impl History {
 
     async fn order(&mut self, action: Action) -> Option<Ordered> {
         let job = self.job().await;
-        let is_paused = job.as_ref().is_some_and(|job| job.paused_until.is_some());
+        let is_listed_as_paused = job.as_ref().map(|job| job.paused_until.is_some());
         let listed = job.and_then(|job| job.schedule);
         let gap = self.following(self.now()) - self.current();
         let length = secs(*[2, gap, 5 * gap / 2].choose(&mut self.rng).unwrap());
@@ -532,6 +532,7 @@ impl History {
             }
             Action::Pause => facts.paused_until = now + length.as_secs(),
             Action::Resume => {
+                let is_paused = is_listed_as_paused.unwrap_or(ordered.ended_pause.is_some());
                 // A resumption overrules the local records, so it keeps only a skip that the nodes have.
                 if (!is_paused || facts.has_lost_skip) && skipped > now {
                     facts.skip = None;
