@@ -292,8 +292,8 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 /// Returns the value of the field `name` in an answer to INFO.
 pub(crate) fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    let mut fields = info.lines().filter_map(|line| line.split_once(':'));
-    fields.find_map(|(field, value)| (field == name).then(|| value.trim()))
+    let mut lines = info.lines();
+    lines.find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
 }
 
 /// How many characters of a server's text a warning quotes.
