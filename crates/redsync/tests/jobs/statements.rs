@@ -276,7 +276,7 @@ impl History {
         let Some(ordered) = self.order(action).await else {
             return;
         };
-        if was_forgotten && self.starts() == before && self.job().await.is_some() {
+        if was_forgotten && self.job().await.is_some() && self.starts() == before {
             self.breaks("an order put a forgotten job back on the list");
         }
 
@@ -331,6 +331,10 @@ impl History {
             self.facts.restarted = self.now();
         }
 
+        // A limit: a loop does not remember the failure of a job that is off the list.
+        if self.is_forgotten() {
+            self.work.lock().unwrap().is_failing = false;
+        }
         let (now, skipped, starts) = (self.now(), self.skipped(), self.starts());
         let facts = &mut self.facts;
         (facts.forgotten_at, facts.void_starts) = (None, starts);
